@@ -15,9 +15,8 @@ const LIBRARIES: [&str; 7] = [
 ];
 
 /// The folders of the programs and examples. Only their messages are checked, not their comments.
-const PROGRAMS: [&str; 5] = [
+const PROGRAMS: [&str; 4] = [
     "crates/store/src",
-    "crates/store/front/src",
     "crates/host/examples",
     "crates/http/examples",
     "examples",

@@ -7,10 +7,10 @@
 use std::hint::black_box;
 use std::time::Duration;
 
-use almadia_workloads::almadia_side::{Almadia, Driven};
-use almadia_workloads::cluster::Cluster;
-use almadia_workloads::command;
-use almadia_workloads::library::{Library, Settings};
+use almadia_benches::almadia_side::{Almadia, Driven};
+use almadia_benches::cluster::Cluster;
+use almadia_benches::command;
+use almadia_benches::library::{Library, Settings};
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput};
 
 /// The bytes of a command, unless a bench changes them.

@@ -7,8 +7,8 @@
 use almadia::{Bytes, ElectionKind, MembershipChange, Purpose, Window};
 
 use crate::duty::Duty;
+use crate::kind::Kind;
 use crate::mistake::Mistake;
-use crate::node::Kind;
 use crate::unreliable::Answers;
 
 /// A reference to an undelivered message. It consists of the link, and the number of messages that

@@ -26,8 +26,6 @@ use std::collections::BTreeMap;
 use almadia::{Bytes, ConfState, LogId, LogIndex, Membership, NodeId, RoleKind, Storage, Term};
 
 use self::clients::Clients;
-pub use self::history::Impossible;
-pub(crate) use self::history::{REGISTERS, register_of};
 use self::log_view::LogView;
 use self::losses::Loss;
 pub(crate) use self::promises::is_covered;
@@ -40,29 +38,9 @@ use self::windows::Windows;
 use crate::embedder::Embedder;
 use crate::host::Host;
 use crate::node::Node;
+use crate::settings::Checks;
 use crate::stats::Stats;
 use crate::violation::ViolationKind;
-
-/// The optional checks. By default, all of them are enabled. Several checks can find the same
-/// fault. Disable some of them to test that the remaining checks also find it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Checks {
-    /// Check that messages are sent, and entries committed, only after the necessary writes are
-    /// durable. Also check the local rules for votes, commit indexes and membership changes.
-    pub durability: bool,
-    /// Check that no node rejects a message from another node for a reason that is impossible in a
-    /// correct cluster.
-    pub refusals: bool,
-}
-
-impl Default for Checks {
-    fn default() -> Self {
-        Self {
-            durability: true,
-            refusals: true,
-        }
-    }
-}
 
 /// The state of a running node at the last check.
 #[derive(Clone, Copy, Debug, Default)]

@@ -15,6 +15,7 @@ mod mixing;
 mod omission;
 mod partition;
 mod perform;
+mod playing;
 mod recover;
 mod replacement;
 mod tracing;
@@ -29,15 +30,15 @@ use almadia::{
     SnapshotStatus, TransferOutcome,
 };
 
-use crate::checker::{Checker, Checks};
+use crate::checker::Checker;
 use crate::digest::Digest;
 use crate::disk::EmbedderFault;
 use crate::embedder::{Embedder, Simulated};
-use crate::host::{DiskMode, Host, Settings};
+use crate::host::{DiskMode, Host, MachineSetup};
 use crate::network::Network;
-use crate::node::{Kind, Node};
+use crate::node::Node;
 use crate::recorder::{Options, Recorded};
-use crate::scenario::{MachineSetup, Scenario};
+use crate::scenario::Scenario;
 use crate::spec::{NodeTrace, Translator};
 use crate::state_machine::StateMachine;
 use crate::stats::Stats;
@@ -45,8 +46,8 @@ use crate::trace::{TraceRecorder, What};
 use crate::unreliable::Unreliable;
 use crate::violation::{Violation, ViolationKind};
 
-pub(crate) use self::driven::PowerFailure;
-pub(crate) use self::tracing::Tap;
+use crate::kind::Kind;
+use crate::settings::{Checks, Settings};
 
 /// A snapshot message whose delivery or loss the simulated transport will report to the sender
 /// later.

@@ -12,7 +12,7 @@ use almadia::{
 };
 
 use crate::embedder::{Embedder, Store};
-use crate::node::Batch;
+use crate::output::Batch;
 use crate::state_machine::StateMachine;
 
 /// A fault that is injected into the run loop or the disk. The checkers must detect every such

@@ -10,7 +10,6 @@ use almadia::{
     Storage,
 };
 
-use crate::checker::{REGISTERS, register_of};
 use crate::digest::Digest;
 
 /// The log store and the state machine of the nodes in a simulated cluster. Implement this trait to
@@ -220,4 +219,12 @@ impl Machine for Registers {
     fn register(&self, register: usize) -> Option<u64> {
         self.0.get(register).copied()
     }
+}
+
+/// The number of registers.
+pub(crate) const REGISTERS: usize = 4;
+
+/// Returns the register that the write or read with this number uses.
+pub(crate) fn register_of(number: u64) -> usize {
+    usize::try_from(number % REGISTERS as u64).unwrap_or(0)
 }

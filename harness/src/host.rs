@@ -6,26 +6,31 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use almadia::{ConfState, ConfigBuilder, Term};
+use almadia::{ConfState, Event, Observer, Term};
 use almadia::{
-    Config, Entries, LogIndex, Membership, MembershipChange, NodeId, RawNode, Snapshot, StartError,
+    Entries, LogIndex, Membership, MembershipChange, NodeId, RawNode, Snapshot, StartError,
 };
 
-use crate::cluster::{PowerFailure, Tap};
-use crate::disk::Disk;
+use crate::dice::Dice;
+use crate::disk::{Disk, EmbedderFault};
 use crate::duty::Duty;
 use crate::embedder::{Embedder, Simulated};
-use crate::mistake::Mistakes;
 #[cfg(feature = "raft-rs")]
-use crate::node::Embedding;
-use crate::node::{Batch, Kind, Node};
+use crate::kind::Embedding;
+use crate::kind::Kind;
+use crate::mistake::Mistakes;
+use crate::node::Node;
+use crate::output::Batch;
+use crate::profile::{Mix, Profile};
 #[cfg(feature = "raft-rs")]
 use crate::raft_rs::{RaftRs, Start};
 use crate::recorder::{Options, Recorded, Tape, Witness};
-use crate::scenario::MachineSetup;
+use crate::settings::Settings;
 use crate::state_machine::StateMachine;
+use crate::trace::What;
 use crate::unreliable::Unreliable;
 
 /// Whether the run loop waits for each write to the disk.
@@ -176,7 +181,7 @@ pub struct Life<E: Embedder = Simulated> {
 struct Reel(Arc<Mutex<Vec<u8>>>);
 
 impl Reel {
-    fn take(&self) -> Vec<u8> {
+    pub(crate) fn take(&self) -> Vec<u8> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -189,121 +194,6 @@ impl Write for Reel {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-/// The settings of a simulated node. Each field corresponds to a setting of [`Config`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings {
-    /// The seed of the random election timeouts. The default is 0.
-    pub seed: u64,
-    /// The number of ticks between two heartbeats of a leader. The default is 1.
-    pub heartbeat_interval_ticks: u32,
-    /// The minimum election timeout in ticks. The default is 10.
-    pub election_timeout_ticks: u32,
-    /// The exclusive upper bound of the election timeout in ticks. The default is `None`, which
-    /// means twice the minimum.
-    pub max_election_timeout_ticks: Option<u32>,
-    /// Whether pre-vote is enabled. The default is `true`.
-    pub pre_vote: bool,
-    /// Whether check-quorum is enabled. The default is `true`.
-    pub check_quorum: bool,
-    /// The maximum size of the entries in one message, in bytes. The default is 1 MiB.
-    pub max_message_bytes: u64,
-    /// The maximum number of unacknowledged append messages to one peer. The default is 256.
-    pub max_inflight_messages: usize,
-    /// The maximum size of the unacknowledged entries to one peer, in bytes. The default is 16 MiB.
-    pub max_inflight_bytes: u64,
-    /// The maximum size of the uncommitted entries in a leader's log, in bytes. The default is 64
-    /// MiB.
-    pub max_uncommitted_bytes: u64,
-    /// The maximum size of the committed entries in one `Ready`, in bytes. The default is 16 MiB.
-    pub max_committed_bytes_per_ready: u64,
-    /// The maximum size of the persisted entries that stay in memory, in bytes. The default is 16
-    /// MiB.
-    pub max_tail_bytes: u64,
-    /// The priority of the node in elections, which is set at each start. The default is 0.
-    pub priority: i64,
-    /// Whether leaders may use leases to answer reads. The default is `false`.
-    pub lease_reads: bool,
-    /// The safety margin of a lease, in ticks. A lease lasts for the minimum election timeout minus
-    /// this margin. The default is 2.
-    pub lease_margin_ticks: u32,
-    /// The maximum number of pending reads. The default is 4096.
-    pub max_pending_reads: usize,
-    /// The number of entries that may be applied before they are persisted. The default is 0.
-    pub max_apply_unpersisted_entries: u64,
-    /// Whether a leader sends a new commit index only together with the next entries or heartbeat.
-    /// The default is `false`, which means that the leader sends a new commit index immediately.
-    pub skip_commit_broadcast: bool,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            seed: 0,
-            heartbeat_interval_ticks: 1,
-            election_timeout_ticks: 10,
-            max_election_timeout_ticks: None,
-            pre_vote: true,
-            check_quorum: true,
-            max_message_bytes: 1 << 20,
-            max_inflight_messages: 256,
-            max_inflight_bytes: 16 << 20,
-            max_uncommitted_bytes: 64 << 20,
-            max_committed_bytes_per_ready: 16 << 20,
-            max_tail_bytes: 16 << 20,
-            priority: 0,
-            lease_reads: false,
-            lease_margin_ticks: 2,
-            max_pending_reads: 4096,
-            max_apply_unpersisted_entries: 0,
-            skip_commit_broadcast: false,
-        }
-    }
-}
-
-impl Settings {
-    /// Returns the exclusive upper bound of the election timeout.
-    pub(crate) fn longest_timeout(&self) -> u32 {
-        let double = self.election_timeout_ticks.saturating_mul(2);
-        self.max_election_timeout_ticks.unwrap_or(double)
-    }
-
-    /// Combines two `Settings`: takes the timing and the election settings from `self`, and all
-    /// other settings from `others`.
-    pub(crate) fn with_limits_of(self, others: &Self) -> Self {
-        Self {
-            heartbeat_interval_ticks: self.heartbeat_interval_ticks,
-            election_timeout_ticks: self.election_timeout_ticks,
-            max_election_timeout_ticks: self.max_election_timeout_ticks,
-            pre_vote: self.pre_vote,
-            check_quorum: self.check_quorum,
-            priority: self.priority,
-            ..*others
-        }
-    }
-
-    fn builder(&self, id: NodeId) -> ConfigBuilder {
-        Config::builder(id)
-            .seed(self.seed)
-            .heartbeat_interval_ticks(self.heartbeat_interval_ticks)
-            .election_timeout_ticks(self.election_timeout_ticks)
-            .max_election_timeout_ticks(self.longest_timeout())
-            .pre_vote(self.pre_vote)
-            .check_quorum(self.check_quorum)
-            .max_message_bytes(self.max_message_bytes)
-            .max_inflight_messages(self.max_inflight_messages)
-            .max_inflight_bytes(self.max_inflight_bytes)
-            .max_uncommitted_bytes(self.max_uncommitted_bytes)
-            .max_committed_bytes_per_ready(self.max_committed_bytes_per_ready)
-            .max_tail_bytes(self.max_tail_bytes)
-            .priority(self.priority)
-            .lease_reads(self.lease_reads)
-            .lease_margin_ticks(self.lease_margin_ticks)
-            .max_pending_reads(self.max_pending_reads)
-            .max_apply_unpersisted_entries(self.max_apply_unpersisted_entries)
-            .skip_commit_broadcast(self.skip_commit_broadcast)
     }
 }
 
@@ -530,5 +420,128 @@ impl<E: Embedder> Host<E> {
 
     pub(crate) const fn lacks_state(&self) -> bool {
         self.discarded_in.is_some()
+    }
+}
+
+/// The initial setup of one machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MachineSetup {
+    /// The implementation that the machine runs.
+    pub kind: Kind,
+    /// The settings of the node.
+    pub settings: Settings,
+    /// The way in which the run loop writes to the disk.
+    pub mode: DiskMode,
+    /// The fault of the run loop or the disk.
+    pub fault: EmbedderFault,
+}
+
+impl MachineSetup {
+    /// Returns a random machine for the given profile.
+    pub(crate) fn random(settings: Settings, profile: &Profile, dice: &mut Dice) -> Self {
+        let mut settings = settings;
+        if dice.chance(profile.priority) {
+            settings.priority = i64::try_from(dice.below(3)).unwrap_or(0);
+        }
+        let mode = if dice.chance(profile.asynchronous) {
+            DiskMode::Asynchronous
+        } else {
+            DiskMode::Synchronous
+        };
+        let Mix {
+            raft_rs, embedding, ..
+        } = profile.mix;
+        let kind = if dice.chance(raft_rs) {
+            Kind::RaftRs(embedding)
+        } else {
+            Kind::Almadia
+        };
+        Self {
+            kind,
+            settings,
+            mode,
+            fault: profile.fault,
+        }
+    }
+}
+
+/// A planned power failure during a write of a node that uses `drive`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PowerFailure {
+    /// A countdown to the power failure. Each call of `drive` that writes data reduces it by one.
+    /// When it is 0, the power fails during the next write.
+    pub(crate) writes_left: u64,
+    /// Whether the disk completes the write that the power failure interrupts. A completed write
+    /// survives the crash if the node has requested an fsync for it. All other interrupted writes
+    /// are lost.
+    pub(crate) is_durable: bool,
+}
+
+impl PowerFailure {
+    /// Loses the next write.
+    pub(crate) const NEXT_WRITE: Self = Self {
+        writes_left: 0,
+        is_durable: false,
+    };
+}
+
+/// Collects the events that a node reports during a call. The cluster records them after the call.
+#[derive(Debug, Default)]
+pub(crate) struct Tap {
+    /// The collected events, or `None` if the run is not recorded.
+    told: Mutex<Option<Vec<What>>>,
+    /// The first collected event that reports a fault of the run loop.
+    report: Mutex<Option<String>>,
+    /// Whether `report` contains an event. This flag makes the check cheap.
+    has_report: AtomicBool,
+}
+
+impl Tap {
+    pub(crate) fn open(&self) {
+        self.lock().get_or_insert_default();
+    }
+
+    pub(crate) fn close(&self) {
+        *self.lock() = None;
+    }
+
+    pub(crate) fn take(&self) -> Vec<What> {
+        self.lock().as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Discards the collected events. Call this after a trial on a clone, because a clone reports
+    /// its events to the observer of the original node.
+    pub(crate) fn forget(&self) {
+        drop(self.take());
+        drop(self.take_report());
+    }
+
+    /// Returns the first fault of the run loop that the node has reported since the last call of
+    /// this method. Returns `None` if there was no report.
+    pub(crate) fn take_report(&self) -> Option<String> {
+        if !self.has_report.swap(false, Ordering::Relaxed) {
+            return None;
+        }
+        let mut report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
+        report.take()
+    }
+
+    /// Locks the list of events. A panic of a node does not damage this list, so a poisoned lock
+    /// can still be used.
+    fn lock(&self) -> MutexGuard<'_, Option<Vec<What>>> {
+        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Observer for Tap {
+    fn on_event(&self, _: NodeId, event: &Event<'_>) {
+        if let Event::ChangeOverdue { .. } = event {
+            let mut report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
+            report.get_or_insert_with(|| format!("{event:?}"));
+            self.has_report.store(true, Ordering::Relaxed);
+        }
+        if let Some(told) = &mut *self.lock() {
+            told.push(What::told(event));
+        }
     }
 }

@@ -23,6 +23,7 @@
 
 mod engine;
 mod judge;
+mod keys;
 mod log;
 mod process;
 mod random;
@@ -30,9 +31,10 @@ mod report;
 mod rest;
 mod world;
 
-pub use self::engine::{Caller, KEYS, Ranges};
+pub use self::engine::{Caller, Ranges};
+pub use self::keys::KEYS;
 pub use self::log::{MemLog, MemReader};
 pub use self::process::{Io, Outcome, Process, Request, Set, StandardLoop};
 pub use self::random::{run, run_with};
-pub use self::report::{Counts, Situation, Violation};
-pub use self::world::{Call, World};
+pub use self::report::{Call, Counts, Situation, Violation};
+pub use self::world::World;

@@ -13,12 +13,11 @@ mod steered;
 mod unrepaired;
 mod witness;
 
-use crate::checker::Checks;
 use crate::dice::Dice;
 use crate::disk::EmbedderFault;
-use crate::host::Settings;
+use crate::kind::Embedding;
 use crate::mistake::Mistake;
-use crate::node::Embedding;
+use crate::settings::{Checks, Settings};
 
 /// The name of the profiles that [`Profile::anything`] returns.
 const ANYTHING: &str = "anything";

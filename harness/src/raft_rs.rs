@@ -29,8 +29,9 @@ use self::wire::{change_to_raft_rs, conf_state_from_raft_rs, entries_from_raft_r
 use crate::dice::Dice;
 use crate::digest::Digest;
 use crate::embedder::Store;
-use crate::host::Settings;
-use crate::node::{Batch, Embedding, Refusal};
+use crate::kind::Embedding;
+use crate::output::{Batch, Refusal};
+use crate::settings::Settings;
 use crate::trace::Look;
 use crate::unreliable::Unreliable;
 

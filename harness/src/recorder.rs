@@ -76,16 +76,18 @@
 //! So a recorded call takes about 40 to 80 ns longer, plus the time to copy its data. Hashing the
 //! complete node takes longer if the node has many entries in memory: see [`Options::hash_every`].
 
+mod answer;
 mod call;
 mod coding;
 mod drive;
 mod earlier;
 mod format;
 mod lenient;
+mod lenient_settings;
 mod outcome;
 mod replay;
-mod ring;
-mod tape;
+mod report;
+mod tally;
 mod witness;
 
 use std::fmt;
@@ -107,9 +109,9 @@ pub use self::format::{End, Recording, RecordingError};
 use self::outcome::Output;
 pub use self::outcome::{Outcome, ReadyOutline};
 pub use self::replay::{Divergence, DivergenceKind, Replay, ReplayError, Replayed};
-pub use self::ring::ReportError;
-pub use self::tape::{Flush, Options, StoredEntries, Tape, TapeStopped};
+pub use self::report::ReportError;
 pub use self::witness::Witness;
+pub use self::witness::tape::{Flush, Options, StoredEntries, Tape, TapeStopped};
 use crate::digest::Digest;
 
 /// A node whose inputs are recorded.

@@ -60,6 +60,7 @@
 mod background_clients;
 mod bootstrap;
 mod checks;
+mod client_memory;
 mod clients;
 mod cluster;
 mod code;
@@ -69,10 +70,13 @@ mod mixes;
 mod operator;
 mod pairs;
 mod plan;
+mod record;
 mod scenarios;
 mod subscribers;
+mod task;
 mod totals;
 mod transactions;
+mod units;
 mod world;
 
 use std::fmt::Debug;

@@ -21,13 +21,14 @@ use crate::cluster::Cluster;
 use crate::dice::Dice;
 use crate::duty::Duty;
 use crate::embedder::{Embedder, Simulated};
-use crate::host::Settings;
-use crate::node::Embedding;
+use crate::host::MachineSetup;
+use crate::kind::Embedding;
 use crate::profile::{Membership, Mix, Profile};
-use crate::scenario::{MachineSetup, Scenario, caught};
+use crate::scenario::Scenario;
+use crate::settings::Settings;
 use crate::spec::Translator;
 use crate::stats::Stats;
-use crate::violation::Violation;
+use crate::violation::{Violation, caught};
 
 /// Makes the random run of the given seed. In each phase of the run, there are faults for
 /// [`Profile::steps`] steps. Then the cluster must recover: every member must apply a new proposal,
@@ -533,4 +534,20 @@ fn varied(settings: Settings, dice: &mut Dice) -> Settings {
         max_tail_bytes: pick(dice, [0, 300, 1 << 20]),
         ..settings
     }
+}
+
+/// Makes the random run of a seed, without the checks of the simulator. Returns its trace for the
+/// program `check-trace` of the specification. The text can change in each release.
+///
+/// Without a profile, the seed chooses one whose nodes and embedders are correct.
+#[must_use]
+pub fn spec_trace(seed: u64, profile: Option<Profile>) -> String {
+    let profile = profile.unwrap_or_else(|| Profile::specified(seed));
+    let (translator, result) = translate(seed, &profile);
+    let end = match result {
+        Ok(_) => "end".into(),
+        Err(violation) => format!("failed {}", violation.kind).replace('\n', " "),
+    };
+    let lines = translator.map(|it| it.text()).unwrap_or_default();
+    format!("run {seed} {}\n{lines}{end}\n", profile.name)
 }

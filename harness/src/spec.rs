@@ -20,24 +20,6 @@ use self::lines::{hard_state, list, members, payload, position, stored_log};
 use self::reads::Reads;
 use crate::embedder::Store;
 use crate::node::Node;
-use crate::profile::Profile;
-use crate::simulation::translate;
-
-/// Makes the random run of a seed, without the checks of the simulator. Returns its trace for the
-/// program `check-trace` of the specification. The text can change in each release.
-///
-/// Without a profile, the seed chooses one whose nodes and embedders are correct.
-#[must_use]
-pub fn spec_trace(seed: u64, profile: Option<Profile>) -> String {
-    let profile = profile.unwrap_or_else(|| Profile::specified(seed));
-    let (translator, result) = translate(seed, &profile);
-    let end = match result {
-        Ok(_) => "end".into(),
-        Err(violation) => format!("failed {}", violation.kind).replace('\n', " "),
-    };
-    let lines = translator.map(|it| it.text()).unwrap_or_default();
-    format!("run {seed} {}\n{lines}{end}\n", profile.name)
-}
 
 /// The trace of one run.
 #[derive(Debug)]
@@ -99,7 +81,7 @@ impl Translator {
         }
     }
 
-    fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let witnesses = self.nodes.iter().filter(|it| it.1.is_witness);
         let witnesses = list(witnesses.map(|it| it.0.to_string()));
         format!(

@@ -115,6 +115,7 @@ mod directory;
 mod errors;
 mod failing;
 mod failure;
+mod finding;
 mod functional;
 mod memory;
 mod model;

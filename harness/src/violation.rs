@@ -2,10 +2,13 @@
 //!
 //! Owns the list of violations. Must not know how they are found.
 
+use std::panic;
+use std::panic::AssertUnwindSafe;
+
 use almadia::{LogId, LogIndex, NodeId, Term, Window};
 use thiserror::Error;
 
-use crate::checker::Impossible;
+use crate::panics::panic_text;
 
 /// A violation of a property of Raft. To see the violation again, repeat the run with the same seed
 /// and the same [`Profile`](crate::Profile).
@@ -466,4 +469,34 @@ impl ViolationKind {
             | Self::NotLinearizable(_) => None,
         }
     }
+}
+
+/// Calls `make`, which creates a cluster with the embedder's stores and state machines. Their code
+/// can already panic at this time. Converts such a panic into a violation at step 0.
+pub(crate) fn caught<T>(seed: u64, make: impl FnOnce() -> T) -> Result<T, Violation> {
+    let result = panic::catch_unwind(AssertUnwindSafe(make));
+    result.map_err(|payload| Violation {
+        seed,
+        step: 0,
+        kind: ViolationKind::Panicked(panic_text(payload.as_ref())),
+    })
+}
+
+/// The reason why the reads and writes of clients are not linearizable.
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq, Hash)]
+pub enum Impossible {
+    /// A read returned a value that no client had begun to write.
+    #[error("a client read {value} before any client had started to write it")]
+    FromNowhere {
+        /// The value.
+        value: u64,
+    },
+    /// According to the results of clients, one register contained two values at the same time.
+    #[error("one register contained both {one} and {other} at the same time")]
+    AtOnce {
+        /// One value.
+        one: u64,
+        /// The other.
+        other: u64,
+    },
 }

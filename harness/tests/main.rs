@@ -23,6 +23,7 @@ mod host_transcripts;
 mod interaction;
 mod lockstep;
 mod lost_disks;
+mod many_groups;
 mod mistakes;
 mod mixed;
 mod model;

@@ -1,4 +1,4 @@
-//! `cargo bench -p almadia-proto --bench codec` starts the benchmark in the folder `benches/codec`
+//! `cargo bench -p almadia-proto --bench codec` starts the benchmark in the folder `benches/peers`
 //! of the repository.
 
 #[path = "../../benches/common/cargo.rs"]
@@ -7,7 +7,9 @@ mod cargo;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    match cargo::arguments().is_none_or(|it| cargo::call("almadia-codec-bench", &["bench"], &it)) {
+    match cargo::arguments()
+        .is_none_or(|it| cargo::call("almadia-peers", &["bench", "--bench", "codec"], &it))
+    {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     }

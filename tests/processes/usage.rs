@@ -3,14 +3,8 @@
 use std::collections::BTreeMap;
 use std::{fs, io};
 
-/// Returns the name and the seconds in the file `stat` of a thread.
-fn parse(stat: &str) -> Option<(&str, f64)> {
-    let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
-    // `utime` and `stime` are the 14th and the 15th field, in hundredths.
-    let times = rest.split(' ').skip(11).take(2);
-    let ticks: Option<f64> = times.map(|it| it.parse::<f64>().ok()).sum();
-    Some((name, ticks? / 100.0))
-}
+use procfs_core::FromRead as _;
+use procfs_core::process::{Stat, Status};
 
 /// A thread, with its processor time so far.
 pub struct Thread {
@@ -27,11 +21,12 @@ pub fn threads(processes: impl IntoIterator<Item = u32>) -> io::Result<Vec<Threa
     let mut threads = Vec::new();
     for process in processes {
         for task in fs::read_dir(format!("/proc/{process}/task"))? {
-            let stat = fs::read_to_string(task?.path().join("stat"))?;
-            let id = stat.split(' ').next().and_then(|it| it.parse().ok());
-            let (id, (name, seconds)) = id.zip(parse(&stat)).ok_or(io::ErrorKind::InvalidData)?;
-            let name = name.to_owned();
-            threads.push(Thread { id, name, seconds });
+            let stat = Stat::from_file(task?.path().join("stat")).map_err(io::Error::other)?;
+            threads.push(Thread {
+                id: stat.pid.unsigned_abs(),
+                seconds: (stat.utime + stat.stime) as f64 / 100.0,
+                name: stat.comm,
+            });
         }
     }
     Ok(threads)
@@ -48,10 +43,8 @@ pub fn thread_seconds(
     Ok(seconds)
 }
 
-/// Returns a field of the status of a process, such as `VmRSS:`.
-pub fn memory_bytes(process: u32, field: &str) -> io::Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-    let mut words = status.split_whitespace().skip_while(|&it| it != field);
-    let kibibytes = words.nth(1).and_then(|it| it.parse::<u64>().ok());
-    Ok(kibibytes.ok_or(io::ErrorKind::InvalidData)? << 10)
+/// Returns the current and the largest resident memory of a process, in bytes.
+pub fn memory_bytes(process: u32) -> io::Result<[u64; 2]> {
+    let status = Status::from_file(format!("/proc/{process}/status")).map_err(io::Error::other)?;
+    Ok([status.vmrss, status.vmhwm].map(|it| it.unwrap_or(0) << 10))
 }

@@ -2,7 +2,7 @@
 //! baseline.
 //!
 //! The baseline is `benches/peers/instructions.txt`, and the workloads are in
-//! `benches/peers/src/bin/peers-count.rs` and `benches/cost/src/count/`. A time depends on the load
+//! `benches/peers/src/bin/peers-count.rs` and `benches/host/src/count/`. A time depends on the load
 //! of the machine. A count depends only on the compiler and the C library, so it reveals even a
 //! small regression.
 
@@ -31,7 +31,7 @@ const COUNTERS: [Counter; 2] = [
         workloads: &CORE_WORKLOADS,
     },
     Counter {
-        package: "almadia-cost",
+        package: "almadia-host-bench",
         program: "cost-count",
         // As one unit of code generation, the host would take much longer to build.
         profile: "release",

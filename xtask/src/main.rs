@@ -1,11 +1,5 @@
 //! The command line of `cargo xtask`, which runs the checks and tools that need more than
 //! `cargo test`.
-//!
-//! * `mutants`, `bugs`, `host-bugs` and `lockstep` test the tests: they enable one defect at a
-//!   time, and expect a failure.
-//! * `spec` checks the proofs, and simulated runs against the specification.
-//! * `figure` and `instructions` measure costs.
-//! * `package` checks the published packages. `upgrade` checks the rolling upgrade from a release.
 
 mod bugs;
 mod figure;
@@ -23,148 +17,115 @@ mod step;
 mod tests;
 mod tree;
 mod upgrade;
-mod workspace;
 
-use std::path::Path;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-const USAGE: &str = "\
-usage: cargo xtask mutants [--jobs N] [--only TEXT]
-       cargo xtask bugs [--only TEXT] [--by TOOL]
-       cargo xtask host-bugs [--only TEXT]
-       cargo xtask lockstep [--only TEXT]
-       cargo xtask figure
-       cargo xtask instructions [--only TEXT] [--record]
-       cargo xtask package
-       cargo xtask spec [--seeds N] [--from S] [--harness PROGRAM]
-       cargo xtask upgrade
+use clap::builder::PossibleValuesParser;
+use clap::{Args, Parser};
 
-spec
-Checks the proofs in spec/ with Lean, and replays runs of the simulator against the specification.
+#[derive(Args)]
+struct Only {
+    /// Only those whose id or description contains this text.
+    #[arg(long, value_name = "TEXT")]
+    only: Option<String>,
+}
 
-  --seeds N          the number of runs (default 200); with 0, only the proofs are checked
-  --from S           the first seed (default 0)
-  --harness PROGRAM  use this build of almadia-harness
+impl Only {
+    fn text(&self) -> &str {
+        self.only.as_deref().unwrap_or_default()
+    }
+}
 
-mutants
-
-Breaks the core's rules one at a time, and looks whether a test notices. All mutants are compiled
-into one copy of the workspace, below target/mutants, and switched on one by one at run time. The
-last line is `N mutants, C caught, T stopped, S survived`; the survivors are listed before it. Those
-that were stopped ran ten times as long as without the mutant, or out of memory. Which test caught
-which mutant stands in target/mutants/fates.txt.
-
-  --jobs N      so many at once (default 2)
-  --only TEXT   only mutants whose description contains TEXT
-
-bugs
-Puts bugs that other implementations have had into a copy of the core, below target/bugs, and prints
-which tool of the test-kit finds each, after how many seeds or states. The last line is
-`F of N bugs found`.
-
-  --only TEXT   only bugs whose id contains TEXT
-  --by TOOL     only by runs, model or tests; or by spec, the trace check, which needs Lean
-
-host-bugs
-Switches on the faults that are planted in almadia-host, one at a time, in a build below
-target/host-bugs. Prints the seed of `almadia-harness host`, or the test, that finds each. The last
-line is `F of N faults found`.
-
-  --only TEXT   only faults whose id contains TEXT; commas separate several texts
-
-lockstep
-Puts bugs into a copy of the core, below target/lockstep-bugs, that lie close to what the comparison
-with raft-rs allows, and prints in which case it finds each. The last line is `F of N bugs found`.
-
-  --only TEXT   only bugs whose id contains TEXT
-
-figure
-Measures how the cost of an entry grows, beside raft-rs, prints it, and draws docs/growth.svg. Takes
-a minute, on a machine that does nothing else.
-
-instructions
-Counts under valgrind how many instructions each workload takes, and compares with the baseline in
-benches/peers/instructions.txt. Fails if a count has grown by more than 3 %, unless the baseline is another
-compiler's.
-
-  --only TEXT   only workloads whose name contains TEXT
-  --record      make what is counted the baseline
-
-package
-Makes the .crate file of every published package, and checks that it contains a license and a README
-with an example. Then builds these examples in new projects outside the repository: one depends on
-the .crate files, the other on a git URL.
-
-upgrade
-Builds almadia-host of 0.1.4 (commit 09dc7a3e) below target/upgrade. Upgrades a cluster of it one host
-at a time under load, with placed groups, moves, backups and a rollback, and checks that each write is
-applied once. Needs the Git history.
-";
-
-const COMMANDS: [&str; 9] = [
-    "mutants",
-    "bugs",
-    "host-bugs",
-    "lockstep",
-    "figure",
-    "instructions",
-    "package",
-    "spec",
-    "upgrade",
-];
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask")]
+enum Task {
+    /// Break the core's rules one at a time, and see whether a test notices.
+    ///
+    /// One copy of the workspace below target/mutants has all mutants, which are switched on at run
+    /// time. A stopped one has run ten times as long as usual, or out of memory.
+    /// target/mutants/fates.txt says which test has caught which mutant.
+    Mutants {
+        /// The number of mutants that run at once.
+        #[arg(long, default_value = "2")]
+        jobs: NonZeroUsize,
+        #[command(flatten)]
+        only: Only,
+    },
+    /// Put the bugs of other implementations into a copy of the core, and print which tool finds each.
+    Bugs {
+        #[command(flatten)]
+        only: Only,
+        /// Use only this tool. `spec` is the trace check, which needs Lean.
+        #[arg(long, value_parser = PossibleValuesParser::new(hunt::TOOLS.into_iter().chain(["spec"])))]
+        by: Option<String>,
+    },
+    /// Switch on each fault that is planted in almadia-host, and print the seed or test that finds it.
+    ///
+    /// Commas separate several texts of `--only`.
+    HostBugs(Only),
+    /// Put bugs into a copy of the core that the comparison with raft-rs almost allows, and print the
+    /// case that finds each.
+    Lockstep(Only),
+    /// Measure how the cost of an entry grows, and draw docs/growth.svg. Needs an idle machine.
+    Figure,
+    /// Count the instructions of each workload with valgrind.
+    ///
+    /// Fails if a count is 3% above benches/peers/instructions.txt, unless that is from another compiler.
+    Instructions {
+        #[command(flatten)]
+        only: Only,
+        /// Make the counts the new baseline.
+        #[arg(long)]
+        record: bool,
+    },
+    /// Check the .crate files, and build their examples in projects outside the repository.
+    Package,
+    /// Check the proofs in spec/ with Lean, and replay runs of the simulator against the specification.
+    Spec {
+        /// The number of runs. With 0, only the proofs are checked.
+        #[arg(long, default_value_t = 200)]
+        seeds: u64,
+        /// The first seed.
+        #[arg(long, default_value_t = 0)]
+        from: u64,
+        /// Use this build of almadia-harness.
+        #[arg(long, value_name = "PROGRAM")]
+        harness: Option<PathBuf>,
+    },
+    /// Upgrade a cluster of 0.1.4 under load, one host at a time, and roll it back. Needs the Git
+    /// history.
+    Upgrade,
+}
 
 fn main() -> ExitCode {
-    let mut arguments = std::env::args().skip(1);
-    let command = arguments.next().unwrap_or_default();
-    if !COMMANDS.contains(&command.as_str()) {
-        eprint!("{USAGE}");
-        return ExitCode::FAILURE;
-    }
-    let (mut jobs, mut only, mut by) = (2, String::new(), String::new());
-    let mut record = false;
-    let (mut sample, mut harness) = (
-        spec::Sample {
-            profile: None,
-            seeds: 200,
-            from: 0,
-        },
-        None,
-    );
-    while let Some(argument) = arguments.next() {
-        if argument == "--record" && command == "instructions" {
-            record = true;
-            continue;
+    let root = &Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let result = match Task::parse() {
+        Task::Mutants { jobs, only } => mutants::run(root, jobs.get(), only.text()),
+        Task::Bugs { only, by } => hunt::run(root, only.text(), &by.unwrap_or_default()),
+        Task::HostBugs(only) => host_bugs::run(root, only.text()),
+        Task::Lockstep(only) => lockstep::run(root, only.text()),
+        Task::Figure => figure::run(root),
+        Task::Instructions { only, record } => instructions::run(root, only.text(), record),
+        Task::Package => package::run(root),
+        Task::Spec {
+            seeds,
+            from,
+            harness,
+        } => {
+            let profile = None;
+            spec::run(
+                root,
+                &spec::Sample {
+                    profile,
+                    seeds,
+                    from,
+                },
+                harness,
+            )
         }
-        let value = arguments.next();
-        let number = value.as_ref().and_then(|it| it.parse::<u64>().ok());
-        match (argument.as_str(), value, number) {
-            ("--jobs", _, Some(number @ 1..)) => jobs = usize::try_from(number).unwrap_or(jobs),
-            ("--only", Some(value), _) => only = value,
-            ("--by", Some(value), _)
-                if hunt::TOOLS.contains(&value.as_str()) || value == "spec" =>
-            {
-                by = value
-            }
-            ("--seeds", _, Some(number)) if command == "spec" => sample.seeds = number,
-            ("--from", _, Some(number)) if command == "spec" => sample.from = number,
-            ("--harness", Some(value), _) if command == "spec" => harness = Some(value.into()),
-            (_, _, _) => {
-                eprint!("{USAGE}");
-                return ExitCode::FAILURE;
-            }
-        }
-    }
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let result = match command.as_str() {
-        "bugs" => hunt::run(&root, &only, &by),
-        "host-bugs" => host_bugs::run(&root, &only),
-        "lockstep" => lockstep::run(&root, &only),
-        "figure" => figure::run(&root),
-        "package" => package::run(&root),
-        "upgrade" => upgrade::run(&root),
-        "spec" => spec::run(&root, &sample, harness),
-        "instructions" => instructions::run(&root, &only, record),
-        _ => mutants::run(&root, jobs, &only),
+        Task::Upgrade => upgrade::run(root),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -13,18 +13,26 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::workspace::{Package, Workspace};
+use cargo_metadata::{MetadataCommand, Package};
+
 use crate::{step, tree};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// Checks all packages that do not have `publish = false`, and `almadia-raft-master`.
+/// Returns the name of a `.crate` file without the ending, which is also the folder inside.
+fn file_stem(package: &Package) -> String {
+    format!("{}-{}", package.name, package.version)
+}
+
 pub(crate) fn run(root: &Path) -> Outcome<()> {
     let root = &root.canonicalize()?;
-    let Workspace {
-        published: packages,
-        target,
-    } = Workspace::read(root)?;
+    let workspace = MetadataCommand::new().current_dir(root).no_deps().exec()?;
+    let (mut packages, target) = (
+        workspace.packages,
+        workspace.target_directory.into_std_path_buf(),
+    );
+    packages.retain(|it| it.publish.is_none());
     check_parts(root)?;
     let outside = Outside::new(root)?;
     let crates = outside.folder.join("from-crates/packages");
@@ -39,7 +47,7 @@ pub(crate) fn run(root: &Path) -> Outcome<()> {
     }
     step::run("making the .crate files", &mut command)?;
     for package in &packages {
-        let stem = package.file_stem();
+        let stem = file_stem(package);
         let file = target.join(format!("package/{stem}.crate"));
         let mut unpack = Command::new("tar");
         // Files in a package always have the same old time. With `m` they get the current one, so
@@ -54,7 +62,7 @@ pub(crate) fn run(root: &Path) -> Outcome<()> {
     let folder = outside.folder.join("from-crates");
     let (mut dependencies, mut patches) = (String::new(), String::new());
     for package in &packages {
-        let (name, stem) = (&package.name, package.file_stem());
+        let (name, stem) = (&package.name, file_stem(package));
         writeln!(dependencies, "{name} = \"={}\"", package.version)?;
         writeln!(patches, "{name} = {{ path = \"packages/{stem}\" }}")?;
     }
@@ -187,7 +195,7 @@ fn write_user(
     // With the same versions, dependencies that are already built can be used.
     fs::copy(root.join("Cargo.lock"), folder.join("Cargo.lock"))?;
     for package in packages {
-        let unpacked = crates.join(package.file_stem());
+        let unpacked = crates.join(file_stem(package));
         for file in fs::read_dir(unpacked.join("examples/wallet"))
             .into_iter()
             .flatten()

@@ -4,6 +4,8 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use cargo_metadata::Message;
+
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// Runs this build command, and returns the path of the program `name`. The command may also build
@@ -16,12 +18,9 @@ pub(crate) fn build(name: &str, cargo: &mut Command) -> Outcome<PathBuf> {
     if !built.status.success() {
         return Err("the program does not build".into());
     }
-    let said = String::from_utf8(built.stdout)?;
-    let name = format!("\"name\":\"{name}\"");
-    let program = said
-        .lines()
-        .filter(|line| line.contains(&name))
-        .filter_map(|line| line.split_once("\"executable\":\""))
-        .find_map(|(_, rest)| rest.split('"').next());
+    let program = Message::parse_stream(&*built.stdout).find_map(|message| match message {
+        Ok(Message::CompilerArtifact(it)) if it.target.name == name => it.executable,
+        Ok(_) | Err(_) => None,
+    });
     Ok(program.ok_or("cargo built no such program")?.into())
 }

@@ -11,16 +11,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use cargo_metadata::MetadataCommand;
 use serde_json::json;
 
 use self::cluster::{Cluster, HOSTS};
-use crate::workspace::Workspace;
 use crate::{program, tree};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// The source of the current program.
-const PROGRAM: &str = "released/host/src/bin/journal.rs";
+const PROGRAM: &str = "tests/stored/src/bin/journal.rs";
 /// The commit of 0.1.4. Its own copy of the source is used, so the current program can follow a
 /// change of the API.
 const RELEASE: &str = "09dc7a3e";
@@ -28,7 +28,8 @@ const OLD_PROGRAM: &str = "released/host/src/bin/journal.rs";
 
 pub(crate) fn run(root: &Path) -> Outcome<()> {
     let root = &root.canonicalize()?;
-    let folder = Workspace::read(root)?.target.join("upgrade");
+    let workspace = MetadataCommand::new().current_dir(root).no_deps().exec()?;
+    let folder = workspace.target_directory.join_os("upgrade");
     let old_sources = sources(root, &folder, RELEASE)?;
     let new = build(root, &folder, "current", root, &root.join(PROGRAM))?;
     let old = build(

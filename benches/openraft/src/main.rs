@@ -9,7 +9,7 @@
 mod log;
 mod machine;
 mod network;
-#[path = "../../cluster/writers.rs"]
+#[path = "../../host/cluster/writers.rs"]
 mod writers;
 
 use std::collections::BTreeMap;

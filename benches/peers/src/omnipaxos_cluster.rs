@@ -31,7 +31,7 @@ use omnipaxos::storage::{Entry, NoSnapshot};
 use omnipaxos::{ClusterConfig, OmniPaxos, ServerConfig};
 use omnipaxos_storage::memory_storage::MemoryStorage;
 
-use almadia_workloads::KEPT;
+use almadia_benches::KEPT;
 
 /// What is proposed. Its copies share their bytes.
 #[derive(Clone, Debug)]
@@ -70,7 +70,7 @@ pub fn node(id: u64, size: u64, batch: usize) -> Node {
         pid: id,
         batch_size: batch,
         // As many messages have room from the start. It is no limit.
-        buffer_size: almadia_workloads::MAX_INFLIGHT,
+        buffer_size: almadia_benches::MAX_INFLIGHT,
         ..ServerConfig::default()
     };
     let paxos = cluster.build_for_server(server, MemoryStorage::default());
@@ -129,7 +129,7 @@ impl Cluster {
     /// If one is not taken.
     pub fn commit(&mut self, count: u64, bytes: usize) {
         for _ in 0..count {
-            let command = Command(almadia_workloads::command(bytes).into());
+            let command = Command(almadia_benches::command(bytes).into());
             let proposed = self.nodes[0].paxos.append(command);
             proposed.expect("nothing is reconfigured");
         }

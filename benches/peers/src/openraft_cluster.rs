@@ -36,7 +36,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 
 use crate::openraft_store::{LogStore, StateMachine, Types};
-use almadia_workloads::KEPT;
+use almadia_benches::KEPT;
 
 /// One node.
 pub type Node = Raft<Types>;
@@ -157,7 +157,7 @@ impl Cluster {
     async fn round(&self, count: u32, bytes: usize) {
         let mut answers = Vec::with_capacity(count as usize);
         for _ in 0..count {
-            let proposed = self.nodes[0].client_write_ff(almadia_workloads::command(bytes).into());
+            let proposed = self.nodes[0].client_write_ff(almadia_benches::command(bytes).into());
             answers.push(proposed.await.expect("node 1 runs"));
         }
         for answer in answers {

@@ -1,5 +1,5 @@
 //! `cargo bench -p almadia-host --bench cluster [--
-//! NAMES...]` starts the benchmark in the folder `benches/cluster` of the repository. That is a
+//! NAMES...]` starts the benchmark in the folder `benches/host/cluster` of the repository. That is a
 //! package of its own, so that the examples do not build its libraries.
 
 #[path = "../../../benches/common/cargo.rs"]
@@ -8,7 +8,8 @@ mod cargo;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    match cargo::arguments().is_none_or(|it| cargo::call("almadia-cluster-bench", &["bench"], &it))
+    match cargo::arguments()
+        .is_none_or(|it| cargo::call("almadia-host-bench", &["bench", "--bench", "cluster"], &it))
     {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,

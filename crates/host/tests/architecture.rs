@@ -1,11 +1,16 @@
-//! Checks what `docs/host.md` says about the structure of the crate.
+//! Checks what `docs/host.md` says about the structure of the crate, and that the crates around it
+//! have no circles of imports.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+#[path = "../../../tests/common/imports.rs"]
+mod imports;
+
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 
 use tokio::task::yield_now;
+
+use self::imports::{circles, code, imports, sources_in};
 
 /// Names that only the runtime and the handles may use.
 const OUTSIDE_WORLD: [&str; 13] = [
@@ -59,34 +64,8 @@ const LAYERS: [&str; 30] = [
     "host_engine::exports",
 ];
 
-/// Returns the text of each source file that is not only for tests, by the path of its module.
 fn sources() -> BTreeMap<String, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let (mut paths, mut sources) = (vec![root.clone()], BTreeMap::new());
-    while let Some(path) = paths.pop() {
-        if path.ends_with("testing") {
-            continue;
-        }
-        if path.is_dir() {
-            paths.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()));
-        } else if !path.ends_with("tests.rs") && !path.ends_with("testing.rs") {
-            let module = path.strip_prefix(&root).unwrap().with_extension("");
-            let module = module.to_str().unwrap().replace('/', "::");
-            sources.insert(module, fs::read_to_string(path).unwrap());
-        }
-    }
-    assert!(sources.len() > 50, "the sources are found");
-    sources
-}
-
-/// Returns the lines of a file without its comments and its unit tests.
-fn code(text: &str) -> impl Iterator<Item = &str> {
-    let lines = text
-        .split("#[cfg(test)]\nmod tests")
-        .next()
-        .unwrap()
-        .lines();
-    lines.filter(|line| !line.trim_start().starts_with("//"))
+    sources_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"))
 }
 
 fn is_in(module: &str, outer: &str) -> bool {
@@ -117,31 +96,6 @@ fn the_state_of_the_engine_is_private() {
     );
 }
 
-/// Returns the modules whose items a module names with `crate::` or `super::`.
-fn imports(module: &str, sources: &BTreeMap<String, String>) -> BTreeSet<String> {
-    let words = code(&sources[module])
-        .flat_map(|line| line.split(|it: char| !it.is_alphanumeric() && !"_:".contains(it)));
-    let resolve = |word: &str| {
-        let mut path: Vec<&str> = module.split("::").collect();
-        for (position, part) in word.split("::").enumerate() {
-            match part {
-                "crate" => path.clear(),
-                "super" => drop(path.pop()),
-                _ if position == 0 => return None,
-                _ => path.push(part),
-            }
-        }
-        let mut candidates = (1..=path.len())
-            .rev()
-            .map(|length| path[..length].join("::"));
-        candidates.find(|it| sources.contains_key(it))
-    };
-    words
-        .filter(|word| word.contains("::"))
-        .filter_map(resolve)
-        .collect()
-}
-
 fn layer(module: &str) -> usize {
     let position = LAYERS.iter().rposition(|it| is_in(module, it));
     position.unwrap_or_else(|| panic!("{module} has no layer"))
@@ -159,34 +113,24 @@ fn each_layer_uses_only_lower_ones() {
     assert!(upwards.is_empty(), "{upwards:#?}");
 }
 
-/// A module and its submodules are one unit, for example a type and further methods. So this
-/// compares siblings in a layer.
 #[test]
-fn no_modules_import_each_other_in_a_circle() {
-    let sources = sources();
-    let mut edges = BTreeSet::new();
-    for module in sources.keys() {
-        for other in imports(module, &sources)
-            .into_iter()
-            .filter(|it| layer(it) == layer(module))
-        {
-            let (from, to): (Vec<_>, Vec<_>) =
-                (module.split("::").collect(), other.split("::").collect());
-            if let Some(depth) = from.iter().zip(&to).position(|(a, b)| a != b) {
-                edges.insert((from[..=depth].join("::"), to[..=depth].join("::")));
-            }
-        }
+fn no_modules_of_a_layer_import_each_other_in_a_circle() {
+    let found = circles(&sources(), |module, other| layer(module) == layer(other));
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+#[test]
+fn the_crates_around_the_host_have_no_circles() {
+    for folder in [
+        "harness/src",
+        "crates/http/src",
+        "crates/store/src",
+        "crates/raft/src",
+    ] {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let found = circles(&sources_in(&root.join(folder)), |_, _| true);
+        assert!(found.is_empty(), "{folder}: {found:#?}");
     }
-    assert!(edges.len() > 100, "the imports are found");
-    loop {
-        let (importers, imported): (BTreeSet<_>, BTreeSet<_>) = edges.iter().cloned().unzip();
-        let count = edges.len();
-        edges.retain(|(from, to)| imported.contains(from) && importers.contains(to));
-        if edges.len() == count {
-            break;
-        }
-    }
-    assert!(edges.is_empty(), "{edges:#?}");
 }
 
 #[test]

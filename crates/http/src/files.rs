@@ -15,19 +15,11 @@ use crate::error::Error;
 #[cfg(any(feature = "server", feature = "cli"))]
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
-/// Decodes UTF-8 or UTF-16, with or without a byte-order mark.
+/// Decodes UTF-8, or UTF-16 with a byte-order mark.
 #[cfg(any(feature = "server", feature = "cli"))]
 pub(crate) fn text_of(bytes: &[u8]) -> Option<Cow<'_, str>> {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks(2).map(|it| it.try_into().ok().map(unit));
-        let text = String::from_utf16(&units.collect::<Option<Vec<_>>>()?);
-        text.ok().map(Cow::Owned)
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] | rest @ [1..=0x7f, 0, ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] | rest @ [0, 1..=0x7f, ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest).ok().map(Cow::Borrowed),
-    }
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    (!is_malformed && !text.contains('\0')).then_some(text)
 }
 
 pub(crate) fn failure(path: &Path, reason: impl std::fmt::Display) -> Error {
@@ -134,13 +126,18 @@ mod tests {
 
     #[test]
     fn each_encoding_gives_the_same_text() {
-        for text in ["a = \"ä\"", "\u{feff}a = \"ä\""] {
-            let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
-            let all: [Vec<u8>; 3] = [text.into(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)];
-            for bytes in all {
-                assert_eq!(text_of(&bytes).unwrap(), "a = \"ä\"");
-            }
+        let (text, marked) = ("a = \"ä\"", "\u{feff}a = \"ä\"");
+        let wide = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
+        let all: [Vec<u8>; 4] = [
+            text.into(),
+            marked.into(),
+            wide(u16::to_le_bytes),
+            wide(u16::to_be_bytes),
+        ];
+        for bytes in all {
+            assert_eq!(text_of(&bytes).unwrap(), text);
         }
+        assert_eq!(text_of(b"a\0=\0"), None);
         assert_eq!(text_of(&[0xff, 0xfe, 1]), None);
         assert_eq!(text_of(b"\xe4"), None);
     }

@@ -27,6 +27,7 @@ mod shared_port;
 #[cfg(any(feature = "server", feature = "cli"))]
 mod signals;
 mod stderr;
+#[cfg(feature = "server")]
 mod throttle;
 
 /// The version of axum that [`Api::routes`] takes.
@@ -43,13 +44,14 @@ pub use self::json::json_mistake;
 #[cfg(feature = "metrics")]
 pub use self::metrics::Metrics;
 #[cfg(feature = "server")]
+#[doc(hidden)]
+pub use self::server::raise_file_limit;
+#[cfg(feature = "server")]
 pub use self::server::{Access, Api, Attempt, Limits, Operation, ServerConfig, Settings};
 #[cfg(feature = "server")]
 pub use self::shared_port::share_port;
 #[doc(hidden)]
 pub use self::stderr::LogWriter;
-#[doc(hidden)]
-pub use self::throttle::Throttle;
 
 /// The script that draws the groups on their hosts, for the page of the example database. This is
 /// not part of the API.

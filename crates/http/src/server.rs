@@ -30,6 +30,7 @@ mod config;
 mod connection;
 mod credentials;
 mod depth;
+mod events;
 mod failure;
 mod feeds;
 mod format;
@@ -71,6 +72,7 @@ use self::credentials::Credentials;
 use self::gate::Gate;
 use self::listener::Listener;
 use self::openapi::Schemas;
+pub use self::resources::raise_file_limit;
 use self::routes::Guard;
 use self::services::Services;
 pub use self::settings::Settings;
@@ -93,6 +95,8 @@ pub struct Api<M> {
     admin: Option<Guard>,
     authorize: Option<Authorize>,
     own: Vec<(Router, Role)>,
+    has_only_own_routes: bool,
+    listener: Option<std::net::TcpListener>,
     wrappers: Vec<Wrapper>,
     schemas: Schemas,
 }
@@ -114,6 +118,8 @@ impl<M: Machine> Api<M> {
             admin: None,
             authorize: None,
             own: Vec::new(),
+            has_only_own_routes: false,
+            listener: None,
             wrappers: Vec::new(),
             schemas: Schemas::default(),
         }
@@ -257,6 +263,23 @@ impl<M: Machine> Api<M> {
         self
     }
 
+    /// Omits all routes of this crate, for a program with a protocol of its own. Your routes can
+    /// then have any path, such as `/ready`.
+    ///
+    /// They have no time limit, and continue if their client disconnects. Without tokens, a request
+    /// of a web page must name the server by an IP address, as `localhost`, as in
+    /// [`listen`](ServerConfig::listen), or as in its certificate.
+    pub const fn only_own_routes(mut self) -> Self {
+        self.has_only_own_routes = true;
+        self
+    }
+
+    /// Accepts connections on this socket, and does not bind [`listen`](ServerConfig::listen).
+    pub fn listener(mut self, socket: std::net::TcpListener) -> Self {
+        self.listener = Some(socket);
+        self
+    }
+
     /// Lets `change` add layers around all routes, as in `wrap(|it| it.layer(layer))`. They run
     /// before the checks of tokens and of bodies.
     pub fn wrap(mut self, change: impl FnOnce(Router) -> Router + Send + Sync + 'static) -> Self {
@@ -298,7 +321,8 @@ impl<M: Machine> Api<M> {
             Some(_) => access.or_own_token(),
             None => access,
         };
-        let gate = Gate::new((access, self.authorize.clone()), limits, Duration::ZERO);
+        let access = (access, self.authorize.clone());
+        let gate = Gate::new(access, limits, Duration::ZERO, self.has_only_own_routes);
         self.assemble(&gate, |it| it)
     }
 
@@ -317,7 +341,10 @@ impl<M: Machine> Api<M> {
             .own
             .into_iter()
             .map(|(routes, role)| own::guarded(routes, role, gate));
-        let router = complete(own.fold(router::router(all, self.schemas, gate), Router::merge));
+        let router = match self.has_only_own_routes {
+            true => own.fold(Router::new(), Router::merge),
+            false => complete(own.fold(router::router(all, self.schemas, gate), Router::merge)),
+        };
         self.wrappers
             .into_iter()
             .fold(router, |router, wrap| wrap(router))
@@ -361,18 +388,25 @@ impl<M: Machine> Api<M> {
     }
 
     async fn run<F: Future>(
-        self,
+        mut self,
         config: ServerConfig,
         end: impl FnOnce(Arc<Gate>) -> F,
     ) -> Result<F::Output, Error> {
-        let listener = Listener::open(&config).await?;
+        let listener = Listener::open(&config, self.listener.take()).await?;
         let (address, limits) = (listener.address, Process::own().fit(config.limits));
         self.services.check()?;
         let (has_tenants, has_operators) = (self.authorize.is_some(), self.admin.is_some());
         let credentials = Credentials::read(&config, address, has_tenants, has_operators)?;
         let usual_delay = STOP_DELAY * u32::from(!address.ip().is_loopback());
-        let access = (credentials.access.clone(), self.authorize.clone());
-        let gate = Gate::new(access, limits, config.stop_delay.unwrap_or(usual_delay));
+        let access = match self.has_only_own_routes {
+            true => credentials.access.clone().with_names(credentials.names()),
+            false => credentials.access.clone(),
+        };
+        let (access, delay) = (
+            (access, self.authorize.clone()),
+            config.stop_delay.unwrap_or(usual_delay),
+        );
+        let gate = Gate::new(access, limits, delay, self.has_only_own_routes);
         let router = self.assemble(&gate, |it| it.fallback(router::unknown));
         let Limits {
             connections,

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// Admits the first event at once, and then one in each minute. This is not part of the API.
+/// Admits the first event at once, and then one in each minute.
 #[derive(Debug, Default)]
-pub struct Throttle(Mutex<State>);
+pub(crate) struct Throttle(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -17,8 +17,7 @@ struct State {
 
 impl Throttle {
     /// Returns a throttle that has seen no event.
-    #[must_use]
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self(Mutex::new(State {
             last_admitted: None,
             events: 0,
@@ -27,7 +26,7 @@ impl Throttle {
 
     /// Counts an event. If it is to be logged, returns the number of events since the last logged
     /// one, including this one.
-    pub fn admit(&self, now: Instant) -> Option<u64> {
+    pub(crate) fn admit(&self, now: Instant) -> Option<u64> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.events += 1;
         if state.last_admitted.is_some_and(|it| now < it + PERIOD) {

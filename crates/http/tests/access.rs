@@ -229,6 +229,35 @@ async fn a_public_address_needs_tls_and_tokens() {
 }
 
 #[tokio::test]
+async fn an_authority_of_clients_needs_a_certificate_of_the_server() {
+    let single = Single::open().await;
+    let mut config = ServerConfig::new(&single.address);
+    config.tls_client_ca = Some(single.folder.path().join("ca"));
+    let refusal = single
+        .api()
+        .serve_until(config, async {})
+        .await
+        .unwrap_err();
+    assert!(refusal.to_string().contains("set both `tls_certificate`"));
+}
+
+#[tokio::test]
+async fn own_routes_alone_have_any_path_and_time_but_refuse_other_sites() {
+    let limit = std::time::Duration::from_secs(1);
+    let slow = axum::routing::get(move || tokio::time::sleep(2 * limit));
+    let routes = axum::Router::new().route("/ready", slow);
+    let extend = |it: almadia_http::Api<_>| it.only_own_routes().open_routes(routes);
+    let single = Single::start_with(extend, |config, _| config.limits.timeout = limit).await;
+    assert_eq!(single.send("GET /live", &[], "").await.status, 404);
+    assert_eq!(
+        single.send("GET /ready", &["host: a"], "").await.status,
+        200
+    );
+    let page = single.send("GET /ready", &["host: a", "origin: http://a"], "");
+    assert_eq!(page.await.status, 403);
+}
+
+#[tokio::test]
 async fn the_client_checks_the_certificate() {
     let single = Single::start(|config, folder| {
         with_tokens(config, folder);

@@ -13,25 +13,6 @@ pub(crate) use raft_proto::ConfChangeI;
 #[cfg(not(feature = "raft-proto"))]
 pub(crate) use crate::eraftpb::ConfChangeI;
 
-/// The type of the fields `data` and `context` in the messages for `prost`.
-#[cfg(all(
-    feature = "prost-codec",
-    not(any(feature = "raft-proto", feature = "protobuf-2"))
-))]
-pub(crate) type Data = bytes::Bytes;
-#[cfg(not(any(
-    feature = "raft-proto",
-    feature = "protobuf-2",
-    feature = "prost-codec"
-)))]
-pub(crate) type Data = Vec<u8>;
-
-/// The type to which the master branch converts commands and contexts.
-#[cfg(all(feature = "master", feature = "prost-codec"))]
-pub(crate) type Data = Vec<u8>;
-#[cfg(all(feature = "master", not(feature = "prost-codec")))]
-pub(crate) type Data = bytes::Bytes;
-
 #[cfg(not(all(
     feature = "prost-codec",
     any(

@@ -6,8 +6,8 @@ use std::hash::{BuildHasher, RandomState};
 
 use almadia::{Applied, ConfigBuilder, NodeId};
 
+use crate::basics::INVALID_ID;
 use crate::errors::{Error, Result};
-use crate::raft::INVALID_ID;
 use crate::read_only::ReadOnlyOption;
 use crate::util::NO_LIMIT;
 

@@ -1,7 +1,7 @@
 //! Output that was taken from the `almadia` node, but that the application receives only in the
 //! next `Ready`.
 
-use almadia::Entries;
+use almadia::{Entries, LogIndex};
 
 #[derive(Default)]
 pub(crate) struct Held {
@@ -84,4 +84,30 @@ pub(crate) fn add_writes(earlier: almadia::Ready, to: &mut almadia::Ready) {
         (!run.is_empty()).then_some(run)
     });
     to.entries.splice(..0, kept);
+}
+
+/// The two numbers of a `Ready`. `own` counts the `Ready`s that the application receives, so it
+/// increases with each of them. `native` is the number of the last `almadia::Ready` whose output
+/// the application has received.
+///
+/// If a `Ready` contains no new output of the `almadia` node, only `own` increases. So several
+/// `Ready`s can have the same `native` number.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Number {
+    pub(crate) own: u64,
+    pub(crate) native: u64,
+}
+
+pub(crate) fn note_applied<S: almadia::Storage>(
+    node: &mut almadia::RawNode<S>,
+    applied: Option<u64>,
+) {
+    if let Some(applied) = applied.filter(|&it| it > node.last_applied().0) {
+        // The node has returned this index, so it does not refuse it.
+        drop(node.applied(LogIndex(applied)));
+    }
+}
+
+pub(crate) fn has_writes(ready: &almadia::Ready) -> bool {
+    ready.hard_state.is_some() || ready.snapshot.is_some() || !ready.entries.is_empty()
 }

@@ -64,6 +64,7 @@ compile_error!(
 )))]
 extern crate prost_0_11 as prost;
 
+mod basics;
 mod codec;
 mod config;
 mod convert;
@@ -91,13 +92,13 @@ pub mod util;
 #[cfg(feature = "raft-proto")]
 pub use raft_proto::eraftpb;
 
+pub use crate::basics::{INVALID_ID, INVALID_INDEX, SoftState, StateRole};
 pub use crate::config::Config;
 pub use crate::errors::{Error, Result, StorageError};
 #[cfg(feature = "master")]
 pub use crate::master::{ReadOnly, WaitingReads, protocompat};
 pub use crate::raft::{
-    CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, INVALID_ID, INVALID_INDEX, Outbox,
-    Raft, SoftState, StateRole, vote_resp_msg_type,
+    CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, Outbox, Raft, vote_resp_msg_type,
 };
 pub use crate::raft_log::RaftLog;
 #[allow(deprecated, reason = "raft 0.7 has it")]

@@ -1,11 +1,6 @@
 //! The items that only the master branch of raft-rs has. Only the package `almadia-raft-master`
 //! contains this module.
 
-use almadia::RoleKind;
-
-use crate::raft::{Raft, StateRole};
-use crate::storage::Storage;
-
 /// The traits and the error of the codec, under names that do not depend on the features.
 pub mod protocompat {
     #[cfg(feature = "prost-codec")]
@@ -74,7 +69,7 @@ pub struct ReadOnly {
 
 /// A number of reads.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct WaitingReads(usize);
+pub struct WaitingReads(pub(crate) usize);
 
 impl WaitingReads {
     /// Returns the number of reads.
@@ -87,40 +82,5 @@ impl WaitingReads {
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0 == 0
-    }
-}
-
-impl<T: Storage> Raft<T> {
-    /// Changes
-    /// [`RaftLog::max_apply_unpersisted_log_limit`](crate::RaftLog::max_apply_unpersisted_log_limit).
-    pub fn set_max_apply_unpersisted_log_limit(&mut self, limit: u64) {
-        self.raft_log.max_apply_unpersisted_log_limit = limit;
-        self.call(|_| ());
-    }
-
-    /// Passes the limit for entries that are not durable to the `almadia` node, if that node leads.
-    #[inline]
-    pub(crate) fn adopt_apply_limit(&mut self) {
-        let log = &self.raft_log;
-        let limit = match log.node.role() == RoleKind::Leader {
-            true => log.max_apply_unpersisted_log_limit,
-            false => 0,
-        };
-        if limit != log.node.config().max_apply_unpersisted_entries() {
-            self.peek(|node| node.set_max_apply_unpersisted_entries(limit));
-        }
-    }
-
-    /// Updates the fields of the master branch. `before` is the role and the term before the last
-    /// call.
-    #[inline]
-    pub(crate) fn refresh_master(&mut self, before: (StateRole, u64)) {
-        if self.state == StateRole::Follower && before != (self.state, self.term) {
-            self.raft_log.max_apply_unpersisted_log_limit = 0;
-        }
-        self.adopt_apply_limit();
-        let waiting = WaitingReads(self.pending_read_count());
-        self.read_only.pending_read_index = waiting;
-        self.read_only.read_index_queue = waiting;
     }
 }

@@ -7,14 +7,15 @@
 use std::collections::VecDeque;
 use std::mem::take;
 
-use almadia::{Entries, LogIndex, Payload};
+use almadia::{Entries, Payload};
 use almadia_proto::Encode;
 
+use crate::basics::{SoftState, StateRole};
 use crate::convert;
 use crate::eraftpb::{Entry, Message};
 use crate::hard_state::HardStates;
-use crate::held::{add_writes, next, prepend};
-use crate::raft::{Raft, SoftState, StateRole, Write};
+use crate::held::{Number, add_writes, has_writes, next, note_applied, prepend};
+use crate::raft::{Raft, Write};
 use crate::ready::{LightReady, RareSnapshot, Ready};
 use crate::storage::Storage;
 use crate::util::NO_LIMIT;
@@ -42,18 +43,6 @@ pub(crate) struct Output {
     /// The last entry that was committed and durable before the last `Ready`. raft 0.7 returns it
     /// in that `Ready`.
     applicable: u64,
-}
-
-/// The two numbers of a `Ready`. `own` counts the `Ready`s that the application receives, so it
-/// increases with each of them. `native` is the number of the last `almadia::Ready` whose output
-/// the application has received.
-///
-/// If a `Ready` contains no new output of the `almadia` node, only `own` increases. So several
-/// `Ready`s can have the same `native` number.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Number {
-    pub(crate) own: u64,
-    pub(crate) native: u64,
 }
 
 impl Output {
@@ -449,18 +438,4 @@ impl Output {
 fn restored(ready: &almadia::Ready) -> Option<u64> {
     let snapshot = ready.snapshot.as_deref();
     snapshot.map(|it| it.last_included.index.0)
-}
-
-pub(crate) fn note_applied<S: almadia::Storage>(
-    node: &mut almadia::RawNode<S>,
-    applied: Option<u64>,
-) {
-    if let Some(applied) = applied.filter(|&it| it > node.last_applied().0) {
-        // The node has returned this index, so it does not refuse it.
-        drop(node.applied(LogIndex(applied)));
-    }
-}
-
-pub(crate) fn has_writes(ready: &almadia::Ready) -> bool {
-    ready.hard_state.is_some() || ready.snapshot.is_some() || !ready.entries.is_empty()
 }

@@ -21,6 +21,8 @@ mod elections;
 mod fields;
 mod joining;
 mod leading;
+#[cfg(feature = "master")]
+mod master;
 mod outbox;
 mod proposals;
 mod queries;
@@ -48,6 +50,7 @@ use self::proposals::Proposals;
 use self::reads::Reads;
 pub(crate) use self::writes::Write;
 use self::writes::Writes;
+use crate::basics::{INVALID_ID, INVALID_INDEX, StateRole};
 use crate::config::Config;
 use crate::disk::Place;
 use crate::held::{self, Held};
@@ -55,34 +58,6 @@ use crate::raft_log::RaftLog;
 use crate::read_only::ReadState;
 use crate::storage::Storage;
 use crate::tracker::{Activity, Groups, ProgressTracker};
-
-/// The id 0, which no node can have. It stands for a node that is unknown or does not exist.
-pub const INVALID_ID: u64 = 0;
-/// The index 0, which no entry can have. It stands for an entry that does not exist.
-pub const INVALID_INDEX: u64 = 0;
-
-/// The role of a node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum StateRole {
-    /// The node follows a leader, or waits for one.
-    #[default]
-    Follower,
-    /// The node asks for votes.
-    Candidate,
-    /// The node accepts proposals.
-    Leader,
-    /// The node asks whether it would receive votes.
-    PreCandidate,
-}
-
-/// The part of the state that the application need not store.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SoftState {
-    /// The id of the leader, or 0 if no leader is known.
-    pub leader_id: u64,
-    /// The role of this node.
-    pub raft_state: StateRole,
-}
 
 /// The state of a node. The public fields are copies, so changing one of them has no effect, unless
 /// its description says so.

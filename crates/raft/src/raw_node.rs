@@ -29,14 +29,14 @@ macro_rules! Input {
 }
 #[cfg(feature = "master")]
 macro_rules! Input {
-    () => { impl Into<crate::codec::Data> };
+    () => { impl Into<crate::basics::Data> };
 }
 
 /// Returns the bytes of such a parameter, without a copy.
 #[inline(always)]
 fn bytes(input: Input!()) -> impl Into<Bytes> {
     #[cfg(feature = "master")]
-    let input: crate::codec::Data = input.into();
+    let input: crate::basics::Data = input.into();
     input
 }
 

@@ -2,9 +2,9 @@
 
 use std::sync::LazyLock;
 
+use crate::basics::SoftState;
 use crate::eraftpb::{Entry, HardState, Message, Snapshot};
-use crate::output::Number;
-use crate::raft::SoftState;
+use crate::held::Number;
 use crate::read_only::ReadState;
 
 /// All work that the application has to do now. Do all of it, and then pass the `Ready` to

@@ -1,7 +1,8 @@
 //! A description of the state of a node, for users and metrics.
 
+use crate::basics::{SoftState, StateRole};
 use crate::eraftpb::HardState;
-use crate::raft::{Raft, SoftState, StateRole};
+use crate::raft::Raft;
 use crate::storage::Storage;
 use crate::tracker::ProgressTracker;
 

@@ -6,11 +6,12 @@
 
 use almadia::{MessageKind, NodeId, SnapshotStatus, StepError};
 
+use crate::basics::{INVALID_ID, StateRole};
 use crate::convert;
 use crate::eraftpb::{Message, MessageType};
 use crate::errors::{Error, Result};
 use crate::hard_state::limit_commit;
-use crate::raft::{INVALID_ID, Raft, StateRole};
+use crate::raft::Raft;
 use crate::storage::Storage;
 
 /// Returns whether a message of this kind can only come from the node itself, and never from

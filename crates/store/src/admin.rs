@@ -3,27 +3,13 @@
 //! Owns the choice of these routes. The host does not know the ranges of the regions, so it alone
 //! must not create, delete or recover them.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use almadia_http::{Api, ServerConfig};
-use clap::Args;
 
 use crate::Failure;
 use crate::database::Database;
 use crate::options::Options;
-
-#[derive(Args)]
-pub(crate) struct AdminOptions {
-    /// Serve the routes for `almadiactl` at this address, with the certificate in `--tls-cert`.
-    #[arg(long, value_name = "ADDRESS")]
-    admin_listen: Option<String>,
-    /// The file with the tokens for `--admin-listen`, one in each line. Default, at a loopback
-    /// address or with `--insecure`: the node creates `~/.almadia-token`, where `almadiactl` finds
-    /// it.
-    #[arg(long, value_name = "FILE", requires = "admin_listen")]
-    admin_tokens: Option<PathBuf>,
-}
 
 /// Returns why a node refuses the route with this id. It also refuses the routes that a later
 /// release adds.

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -30,7 +30,6 @@ mod faults;
 mod linearizable;
 pub(crate) mod options;
 mod proxy;
-mod upgrade;
 
 /// The number of clients that send requests at the same time.
 const CLIENTS: usize = 8;
@@ -101,9 +100,6 @@ pub(crate) struct Plan {
     /// The consistency with which clients read. With `stale`, the check must fail, because such
     /// reads are not linearizable.
     pub(crate) reads: String,
-    /// The program of the first release. If it is set, the check also upgrades a cluster from that
-    /// release.
-    pub(crate) released: Option<PathBuf>,
     /// The number of replicas of each region, if the clusters use placement.
     pub(crate) replicas: Option<u8>,
 }
@@ -132,14 +128,6 @@ pub(crate) async fn run(data: &Path, plan: &Plan) -> Result<Report, CheckError> 
             plan.seed
         );
         check(&data.join(size.to_string()), *size, plan, &mut report).await?;
-    }
-    match &plan.released {
-        Some(program) => upgrade::check(&data.join("upgrade"), program, plan, &mut report).await?,
-        None => {
-            println!(
-                "skipped: the check of an upgrade needs the program of the first release (`--released`)"
-            )
-        }
     }
     Ok(report)
 }

@@ -3,9 +3,9 @@
 //! Owns their types and their encoding. `state/changing.rs` applies them.
 
 use almadia_host::{Bytes, Output};
-pub(crate) use almadia_store_front::keys::{Outcome, Session, Write};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use crate::keys::{Outcome, Session, Write};
 use crate::region::{Region, RegionId};
 
 /// A command in the log of a region. Later releases can add variants at the end.
@@ -33,8 +33,7 @@ pub(crate) enum Command {
     Hold(u64),
     /// Makes the region accept writes again, if it refuses them because of the backup with this id.
     Release(u64),
-    /// Makes each replica compute a checksum of its data, for the comparison with this id. Only
-    /// earlier releases write it.
+    /// Changes nothing. Logs of format 3 can contain it.
     Compare(u64),
     /// Passes a message to all nodes through the first group. It changes no data.
     Tell(Message),
@@ -72,12 +71,12 @@ pub(crate) type Digest = Result<u32, String>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
+    /// Only stored logs contain this message and the next one.
     Digest {
         comparison: u64,
         node: u64,
         digest: Digest,
     },
-    /// These backups of an earlier release are still being read.
     Backups(Vec<u64>),
     /// Each node stops its damaged replicas, and answers with `Stopped` if it has any.
     StopDamaged,

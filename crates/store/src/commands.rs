@@ -4,13 +4,13 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use almadia_store_front::telemetry::Telemetry;
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::options::{Options, Placing};
 use crate::processes::Processes;
 use crate::server::{Served, serve};
+use crate::telemetry::Telemetry;
 use crate::{Failure, bench, check, cli, offline, restore};
 
 /// A small distributed key-value database.
@@ -31,6 +31,10 @@ enum Command {
     Cluster(Cluster),
     /// Start a new cluster with the data of a backup. Afterwards, start this node with `serve`.
     Restore(Restore),
+    /// Write a backup with the data of the stopped nodes of a cluster with format 1. Afterwards, use
+    /// `restore`.
+    #[cfg(feature = "format-1")]
+    Convert(crate::format_1::Convert),
     /// Bring the data of the remaining nodes to this stopped node, after a majority was lost
     /// forever. If a node runs, prefer `cli recover`.
     Recover(Recover),
@@ -96,7 +100,7 @@ struct Recover {
 pub fn main() -> std::process::ExitCode {
     let cli = Cli::try_parse().unwrap_or_else(|error| {
         // A key begins with dashes, so the error would quote it as an unknown flag.
-        if almadia_store_front::tls::is_key(&error.to_string()) {
+        if almadia_host::pem::is_key(&error.to_string()) {
             let text = "an argument is a private key. Pass the path of its file\n";
             clap::Error::raw(error.kind(), text).exit()
         }
@@ -130,7 +134,7 @@ async fn run(command: Command) -> Result<(), Failure> {
             // After an upgrade has replaced the file, the system no longer knows its path.
             let program = std::env::current_exe()?;
             if serve(&node, stop_signal()).await? == Served::StartAgain {
-                // A new process has no open files of the old format.
+                // A new process has none of the old files open.
                 return Err(start_again(&program).into());
             }
         }
@@ -170,6 +174,8 @@ async fn run(command: Command) -> Result<(), Failure> {
         Command::Recover(options) => {
             offline::recover(&options.node, &options.lost, options.yes)?;
         }
+        #[cfg(feature = "format-1")]
+        Command::Convert(options) => options.run()?,
         Command::Salvage(options) => options.run()?,
         Command::Check(options) => options.run().await?,
         Command::Cli(cli) => cli.run(stop_signal()).await?,

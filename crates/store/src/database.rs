@@ -26,15 +26,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use almadia_host::{Admin, OnDisk, State as HostState};
-use almadia_store_front::disk::Disk;
-use almadia_store_front::metrics::Metrics;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use self::backup::Backups;
-use self::holds::Holders;
 pub(crate) use self::migration::REPLICAS;
 use self::placed::Placing;
 pub(crate) use self::placed::{explain, group_in, with_regions};
@@ -43,6 +40,8 @@ use self::routes::{Group, Sources};
 pub(crate) use self::routes::{Route, Routes, SharedGroup, are_whole};
 use self::upkeep::FileErrors;
 use crate::command::Command;
+use crate::disk::Disk;
+use crate::metrics::Metrics;
 use crate::options::Options;
 use crate::region::{Region, RegionId, gaps};
 use crate::state::{RegionFiles, RegionMachine, State};
@@ -73,7 +72,6 @@ pub(crate) struct Database {
     routes: RwLock<Arc<Routes>>,
     changed: watch::Sender<()>,
     backups: Backups,
-    holders: Holders,
     sources: Mutex<Sources>,
     pub(crate) placing: Placing,
     file_errors: FileErrors,
@@ -108,7 +106,6 @@ impl Database {
             routes: RwLock::default(),
             changed: watch::Sender::default(),
             backups: Backups::new(&options.data),
-            holders: Holders::default(),
             metrics: Arc::clone(metrics),
         })
     }
@@ -122,24 +119,20 @@ impl Database {
     /// this node to the others, and ends abandoned backups.
     pub(crate) async fn maintain(self: Arc<Self>) {
         let mut regions_changed = self.state.changed.subscribe();
-        let mut held = BTreeMap::new();
         loop {
-            if let Err(error) = self.look_after(&mut held).await {
+            if let Err(error) = self.look_after().await {
                 tracing::warn!(%error, "cannot open all regions; the node tries again");
             }
             drop(timeout(LOOK, regions_changed.changed()).await);
         }
     }
 
-    async fn look_after(
-        self: &Arc<Self>,
-        held: &mut BTreeMap<u64, Instant>,
-    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    async fn look_after(self: &Arc<Self>) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let is_removed = self.first.status().state == HostState::Removed && self.has_placement();
         self.placing.is_removed.store(is_removed, Ordering::Relaxed);
         match self.state.is_vacated()? {
             true => self.forget_vacated(),
-            false => self.open_all(held).await?,
+            false => self.open_all().await?,
         }
         // This ends the threads of abandoned backups, and removes their files.
         self.backups.count();
@@ -154,7 +147,7 @@ impl Database {
         Ok(())
     }
 
-    async fn open_all(self: &Arc<Self>, held: &mut BTreeMap<u64, Instant>) -> std::io::Result<()> {
+    async fn open_all(self: &Arc<Self>) -> std::io::Result<()> {
         let regions = self.state.regions()?;
         let has_gap = !gaps(&regions).is_empty();
         self.has_gap.store(has_gap, Ordering::Relaxed);
@@ -179,14 +172,13 @@ impl Database {
             self.state.fill_gaps()?;
         }
         if missing.is_empty() && has_gap {
-            // An older release has split the regions, and has not stored which region comes from
-            // which one.
+            // Regions from the formats 1 and 2 do not say which one they were split off from.
             missing = known;
         }
         for id in missing {
             self.open(id, false).await;
         }
-        self.release_old_holds(&regions, held).await;
+        self.release_holds(&regions).await;
         Ok(())
     }
 

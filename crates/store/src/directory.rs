@@ -3,7 +3,6 @@
 //! Owns the checks that the directory belongs to this node, that its format is known, and that no
 //! other process uses it.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -13,17 +12,19 @@ use almadia_host::log::{Directory, File as _, sync_name};
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
-use crate::state::FOLDER;
 
-/// The number of the current directory format. Format 1 is the format of the first release, whose
-/// server is in the crate `almadia-store-1`. Format 2 differs only in the file format of the
+/// The number of the current directory format. Format 2 differs only in the file format of the
 /// database.
 pub(crate) const FORMAT: u32 = 3;
+/// Only the command `convert` reads this format.
+pub(crate) const OLD_FORMAT: u32 = 1;
 /// A directory gets this format when placement is turned on. It adds the files of placed regions.
 pub(crate) const PLACED_FORMAT: u32 = 4;
 
-/// The files that only format 1 uses. They are removed after the conversion.
-pub(crate) const OLD_FILES: [&str; 2] = ["log", "snapshots"];
+/// The folder with the files of placed regions.
+pub(crate) const FOLDER: &str = "regions";
+/// The names of the files and folders that contain the data of a node.
+pub(crate) const DATA: [&str; 4] = ["state.redb", "state.sums", "host", FOLDER];
 
 /// The beginning of the name of the folder to which [`set_aside`] moves the old files of a node.
 const KEPT: &str = "replaced-";
@@ -41,37 +42,6 @@ pub(crate) struct Identity {
     pub(crate) version: u32,
     pub(crate) cluster: String,
     pub(crate) node: u64,
-    /// How often the node was started. Only format 1 uses this field.
-    #[serde(default)]
-    pub(crate) starts: u32,
-    /// The plan for the conversion of the data from format 1. `None` if the data have the current
-    /// format.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) upgrade: Option<Plan>,
-}
-
-/// How the nodes of a cluster of format 1 continue. They have agreed on it before they convert
-/// their data.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Plan {
-    /// The id of the new cluster.
-    pub(crate) cluster: u64,
-    /// The addresses at which its nodes reach each other.
-    pub(crate) members: BTreeMap<u64, String>,
-}
-
-impl Identity {
-    /// Creates an identity with the current format. If the data still have to be converted from
-    /// format 1, `upgrade` is the plan for this conversion.
-    pub(crate) fn new(cluster: &str, node: u64, upgrade: Option<Plan>) -> Self {
-        Self {
-            version: FORMAT,
-            cluster: cluster.to_owned(),
-            node,
-            starts: 0,
-            upgrade,
-        }
-    }
 }
 
 /// The open directory of a node. No other process can use it meanwhile.
@@ -114,6 +84,14 @@ impl NodeDirectory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(failed(&file)(error).into()),
         };
+        if identity.as_ref().is_some_and(|it| it.version == OLD_FORMAT) {
+            return Err(format!(
+                "{} has format 1; stop all nodes, and run `almadia-store convert`. If other nodes have the current format \
+                 already, start this one with an empty directory instead",
+                path.display()
+            )
+            .into());
+        }
         if let Some(found) = &identity
             && (&*found.cluster, found.node) != (cluster, node)
         {
@@ -142,7 +120,11 @@ impl NodeDirectory {
     /// Stores durably that the directory belongs to this node, and that the data have the current
     /// format.
     pub(crate) fn store_identity(&mut self, cluster: &str, node: u64) -> Result<(), Failure> {
-        let identity = Identity::new(cluster, node, None);
+        let identity = Identity {
+            version: FORMAT,
+            cluster: cluster.to_owned(),
+            node,
+        };
         let path = self.path.join("identity.json");
         write(&path, &identity).map_err(|error| format!("{}: {error}", path.display()))?;
         self.identity = Some(identity);
@@ -172,7 +154,8 @@ impl NodeDirectory {
     }
 }
 
-fn read(directory: &Path, file: &Path, bytes: &[u8]) -> Result<Identity, Failure> {
+/// Decodes the content of the file `identity.json`.
+pub(crate) fn read(directory: &Path, file: &Path, bytes: &[u8]) -> Result<Identity, Failure> {
     let unknown = |error| format!("{}: {error}; is this a node's directory?", file.display());
     // Later releases can have other fields.
     let value: serde_json::Value = serde_json::from_slice(bytes).map_err(unknown)?;
@@ -186,8 +169,9 @@ fn read(directory: &Path, file: &Path, bytes: &[u8]) -> Result<Identity, Failure
         )
         .into());
     }
-    // If this field is there, only the program of the first release has to see the other version.
-    let version = if value["is_ending"] == true { 1 } else { found };
+    // An interrupted online conversion leaves data of format 1 with a higher number and such a field.
+    let is_unconverted = value["is_ending"] == true || !value["upgrade"].is_null();
+    let version = if is_unconverted { OLD_FORMAT } else { found };
     let identity: Identity = serde_json::from_value(value).map_err(unknown)?;
     Ok(Identity {
         version,
@@ -204,14 +188,7 @@ pub(crate) fn set_aside(data: &Path) -> io::Result<String> {
         fs::create_dir(&incomplete)?;
         sync_name(&incomplete)?;
     }
-    // Beside a converted node, files with the names of format 1 belong to another program.
-    let file = data.join("identity.json");
-    let identity = fs::read(&file)
-        .ok()
-        .and_then(|it| read(data, &file, &it).ok());
-    let is_converted = identity.is_some_and(|it| it.version > 1 && it.upgrade.is_none());
-    let old_files = OLD_FILES.into_iter().filter(|_| !is_converted);
-    for name in old_files.chain(["host", "state.redb", "state.sums", FOLDER, "identity.json"]) {
+    for name in DATA.into_iter().chain(["identity.json"]) {
         match fs::rename(data.join(name), incomplete.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
@@ -237,7 +214,7 @@ pub(crate) fn rejoin(data: &Path) -> io::Result<String> {
 
 /// Writes an identity into a file. After a crash, the file contains either the old or the new
 /// identity.
-pub(crate) fn write(file: &Path, identity: &Identity) -> io::Result<()> {
+fn write(file: &Path, identity: &Identity) -> io::Result<()> {
     let new = file.with_extension("new");
     let mut writer = File::create(&new)?;
     writer.write_all(&serde_json::to_vec_pretty(identity)?)?;
@@ -285,24 +262,6 @@ mod tests {
                 .to_string()
                 .contains("is this a node's directory")
         );
-    }
-
-    #[cfg(feature = "format-1")]
-    #[test]
-    fn a_directory_can_still_have_the_first_format_when_the_old_program_refuses_it() {
-        use almadia_store_1::data_dir::DataDir;
-
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path();
-        let old = DataDir::open(path, "a", 1).unwrap();
-        old.prepare_end().unwrap();
-        drop(old);
-        let json = fs::read_to_string(path.join("identity.json")).unwrap();
-        assert!(json.contains("\"version\": 2"), "{json}");
-        let directory = NodeDirectory::open(path, "a", 1).unwrap();
-        assert_eq!(directory.identity.as_ref().unwrap().version, 1);
-        drop(directory);
-        assert_eq!(DataDir::open(path, "a", 1).unwrap().starts, 2);
     }
 
     #[test]

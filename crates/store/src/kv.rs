@@ -8,6 +8,7 @@
 
 mod checked;
 mod compacting;
+mod format_2;
 mod layers;
 mod rewriting;
 mod scrubbing;
@@ -21,7 +22,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use almadia_host::log::sync_name;
-use almadia_store_front::disk::free_bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{
     Database, DatabaseError, ReadOnlyTable, ReadableDatabase as _, StorageError, Table,
@@ -34,6 +34,7 @@ use self::compacting::Waste;
 use self::layers::Layer;
 pub(crate) use self::layers::{Key, Layers};
 pub(crate) use self::rewriting::remove_files;
+use crate::disk::free_bytes;
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 /// The memory in which the database caches its pages, in bytes.
@@ -144,7 +145,7 @@ fn open(path: &Path, health: &Health, cache_bytes: usize) -> io::Result<(OpenFil
 fn open_table(path: &Path, health: &Health, cache_bytes: usize) -> io::Result<(OpenFile, Base)> {
     let OpenFile { database, file } = match open_file(path, health, cache_bytes)? {
         Err(DatabaseError::UpgradeRequired(_)) => {
-            crate::upgrade::convert_file(path)?;
+            format_2::convert_file(path)?;
             open_file(path, health, cache_bytes)?
         }
         database => database,

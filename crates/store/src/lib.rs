@@ -9,23 +9,27 @@ mod api;
 mod bench;
 mod check;
 mod cli;
+pub mod client;
 mod command;
 mod commands;
 mod database;
 mod directory;
+mod disk;
+#[cfg(feature = "format-1")]
+mod format_1;
+mod keys;
 mod kv;
 mod metrics;
 mod offline;
 mod options;
+mod parts;
 pub mod processes;
 mod region;
 mod restore;
 mod server;
 mod state;
-#[cfg_attr(not(feature = "format-1"), path = "no_upgrade.rs")]
-mod upgrade;
-
-pub use almadia_store_front::{client, tls};
+mod telemetry;
+pub mod tls;
 
 pub use self::commands::main;
 

@@ -11,7 +11,6 @@ use crate::directory::NodeDirectory;
 use crate::options::Options;
 use crate::region::{RegionId, gaps};
 use crate::state::{RegionMachine, State};
-use crate::upgrade::convert;
 
 /// Turns this node into a new cluster, after a majority of the nodes was lost forever. `lost`
 /// contains the ids of all nodes that will stay off. If `is_confirmed` is false, asks the operator
@@ -19,17 +18,9 @@ use crate::upgrade::convert;
 /// not answer, but is not in `lost` either. Also fails if another node has data that this node
 /// cannot take over. In this case, recover the other node.
 pub(crate) fn recover(options: &Options, lost: &[u64], is_confirmed: bool) -> Result<(), Failure> {
-    let mut directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
-    let (path, identity) = (options.data.display(), directory.identity.clone());
-    match identity.map(|it| (it.version, it.upgrade)) {
-        None => return Err(format!("{path} contains no data of a node").into()),
-        Some((1, _)) => {
-            let reason = "was not upgraded yet, and `recover` does not support the format of the first release; keep it, and \
-                          start enough of the other nodes";
-            return Err(format!("{path} {reason}").into());
-        }
-        Some((_, Some(plan))) => convert(options, &mut directory, &plan)?,
-        Some((_, None)) => {}
+    let directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
+    if directory.identity.is_none() {
+        return Err(format!("{} contains no data of a node", options.data.display()).into());
     }
     let state = State::open(&directory.path("state.redb"))?;
     if state.replicas()?.is_some() {
@@ -104,20 +95,12 @@ mod tests {
     use std::time::Duration;
 
     use almadia_host::FirstMember;
-    use almadia_store_front::client::Client;
-    use clap::Parser;
     use serde_json::json;
     use tokio::time::{Instant, sleep};
 
     use super::*;
-    use crate::processes::free_address;
+    use crate::client::Client;
     use crate::server::serve;
-
-    #[derive(Parser)]
-    struct Node {
-        #[command(flatten)]
-        options: Options,
-    }
 
     /// Creates the directory of node 1 in a cluster of two nodes. The node has applied the splits
     /// of region 1, but has not received the data of the new regions.
@@ -139,14 +122,7 @@ mod tests {
     #[test]
     fn regions_that_no_node_has_begin_again() {
         let directory = tempfile::tempdir().unwrap();
-        let addresses = [(); 3].map(|()| free_address().unwrap());
-        let peers = format!("1={},2={}", addresses[0], addresses[1]);
-        let data = directory.path().to_str().unwrap();
-        let arguments = [
-            "", "--id", "1", "--data", data, "--peers", &peers, "--listen",
-        ];
-        let arguments = arguments.into_iter().chain([&*addresses[2]]);
-        let Node { options } = Node::parse_from(arguments);
+        let options = Options::of_test(directory.path(), 2);
         without_regions(&options, &[5, 6]);
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let mut client = Client::new(options.listen.clone(), Duration::from_secs(7));

@@ -7,13 +7,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use almadia_host::{Host, HostBuilder};
-use almadia_store_front::disk::free_bytes;
-use almadia_store_front::tls::Files;
 use clap::Args;
 
 use crate::Failure;
-use crate::admin::AdminOptions;
 use crate::directory::{NodeDirectory, ONLY_JOINS};
+use crate::disk::free_bytes;
+use crate::tls::Files;
 
 /// By default, the log takes at most 1 / `LOG_PART` of the free disk space.
 const LOG_PART: u64 = 16;
@@ -53,14 +52,10 @@ pub(crate) struct Options {
     /// nodes. Set this option on all nodes or on none.
     #[arg(long)]
     pub(crate) lease_reads: bool,
-    /// Allow a downgrade to this release (`0.1.3` or `0.1.2`), also after all nodes are upgraded.
+    /// Allow a downgrade to this release (`0.1.4`, `0.1.3` or `0.1.2`), also after all nodes are upgraded.
     /// Set this option on all nodes.
     #[arg(long, value_name = "RELEASE")]
     compatible_with: Option<String>,
-    /// Accepted for old scripts, but ignored. The size of the log is limited in bytes: see
-    /// `--max-log-bytes`.
-    #[arg(long, hide = true)]
-    keep_entries: Option<u64>,
     /// The maximum size of the log on the disk, in bytes. Default: 256 MiB, or less on a small
     /// disk.
     #[arg(long)]
@@ -106,6 +101,18 @@ pub(crate) struct Options {
     repair_after: Option<u64>,
     #[command(flatten)]
     pub(crate) admin: AdminOptions,
+}
+
+#[derive(Args)]
+pub(crate) struct AdminOptions {
+    /// Serve the routes for `almadiactl` at this address, with the certificate in `--tls-cert`.
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) admin_listen: Option<String>,
+    /// The file with the tokens for `--admin-listen`, one in each line. Default, at a loopback
+    /// address or with `--insecure`: the node creates `~/.almadia-token`, where `almadiactl` finds
+    /// it.
+    #[arg(long, value_name = "FILE", requires = "admin_listen")]
+    pub(crate) admin_tokens: Option<PathBuf>,
 }
 
 /// The options of placement that should be the same on all nodes.
@@ -212,6 +219,26 @@ impl Options {
             host = host.insecure();
         }
         Ok(host)
+    }
+}
+
+#[cfg(test)]
+impl Options {
+    /// Returns the options of node 1 in a cluster of this size.
+    pub(crate) fn of_test(data: &std::path::Path, nodes: u64) -> Self {
+        use clap::FromArgMatches as _;
+        let address = || almadia_processes::free_address().unwrap();
+        let mut arguments = vec![
+            String::new(),
+            "--id=1".to_owned(),
+            format!("--data={}", data.display()),
+            format!("--listen={}", address()),
+        ];
+        arguments.extend((1..=nodes).map(|id| format!("--peers={id}={}", address())));
+        Self::from_arg_matches(
+            &Self::augment_args(clap::Command::new("")).get_matches_from(arguments),
+        )
+        .unwrap()
     }
 }
 

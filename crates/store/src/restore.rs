@@ -5,7 +5,7 @@
 //! region.
 //!
 //! Regions on all nodes share one file. A backup is converted into that file if it has such
-//! regions, if it has the format of an earlier release, or if the new cluster is to run without
+//! regions, if it consists of their records, or if the new cluster is to run without
 //! placement.
 
 use std::fs;
@@ -24,10 +24,10 @@ use crate::Failure;
 use crate::cli::{Backup, open_backup};
 use crate::command::Command;
 use crate::database::{REPLICAS, SharedGroup, begin_empty, explain, placed_ranges};
-use crate::directory::{NodeDirectory, PLACED_FORMAT, set_aside};
+use crate::directory::{DATA, NodeDirectory, PLACED_FORMAT, set_aside};
 use crate::options::Options;
+use crate::parts::{Parts, listen};
 use crate::region::{KeyRange, RegionId, gaps, gaps_between};
-use crate::server::{DATA, Parts, listen};
 use crate::state::{RegionMachine, State, UNPACKING, Unpacked};
 
 /// The upper limit of the random ids that [`found_cluster`] gives to the new cluster and its first
@@ -321,28 +321,18 @@ fn name_absent(host: &SharedGroup) {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
-
-    #[derive(Parser)]
-    struct Node {
-        #[command(flatten)]
-        options: Options,
-    }
 
     #[tokio::test]
     async fn a_restore_keeps_the_files_of_a_node_without_its_identity() {
         let directory = tempfile::tempdir().unwrap();
-        let data = directory.path().to_str().unwrap();
-        let Node { options } =
-            Node::parse_from(["", "--id", "1", "--data", data, "--peers", "1=127.0.0.1:1"]);
+        let options = Options::of_test(directory.path(), 1);
         fs::write(options.data.join("state.redb"), "the only copy").unwrap();
         for _ in 0..2 {
             let path = options.data.join("no backup");
             on_one_node(&options, &path, false).await.unwrap_err();
         }
-        let folders = fs::read_dir(data).unwrap();
+        let folders = fs::read_dir(&options.data).unwrap();
         let kept = folders.filter_map(|it| fs::read(it.unwrap().path().join("state.redb")).ok());
         assert_eq!(Vec::from_iter(kept), [b"the only copy"]);
     }

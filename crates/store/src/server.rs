@@ -3,33 +3,25 @@
 //! Owns the order in which the parts of a node start and stop.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use almadia_host::{HostBuilder, OnDisk, OpenError, State, Status};
-use almadia_store_front::api::Api;
-use almadia_store_front::disk::Disk;
-use almadia_store_front::http;
-use almadia_store_front::tls::{self, TlsAcceptor};
-use tokio::net::{TcpListener, lookup_host};
-use tokio::sync::mpsc;
+use almadia_host::{OpenError, State, Status};
+use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
-use crate::database::{Database, with_regions};
-use crate::directory::{self, NodeDirectory};
+use crate::database::Database;
+use crate::directory::{self, DATA, NodeDirectory};
+use crate::disk::Disk;
 use crate::kv::{Damaged, REPAIR};
-use crate::metrics;
+use crate::metrics::Metrics;
 use crate::options::Options;
-use crate::region::RegionId;
-use crate::state::{FOLDER, Notice, RegionFiles, RegionMachine, State as Data};
-use crate::{Failure, admin, restore, upgrade};
+use crate::parts::{Parts, bind, listen};
+use crate::{Failure, admin, api, restore};
 
 /// The time between two checks whether the directory is an old copy, or damaged.
 const LOOK: Duration = Duration::from_millis(500);
 const OUTDATED: &str = "the directory was an old copy, which the other nodes reject";
-/// The names of the files and folders that contain the data of a node.
-pub(crate) const DATA: [&str; 4] = ["state.redb", "state.sums", "host", FOLDER];
 /// The timeout for a stopping node to transfer leadership to other nodes and to write its data.
 const STOP: Duration = Duration::from_secs(5);
 /// The same limit for a node that gives up its data.
@@ -42,8 +34,7 @@ const TURN_SECONDS: u64 = 6;
 pub(crate) enum Served {
     Stopped,
     /// The node has to continue in a new process, so start the program again with the same options.
-    /// The new process converts the data from format 1, or begins without data and receives all
-    /// data from the other nodes.
+    /// The new process begins without data, and receives all data from the other nodes.
     StartAgain,
 }
 
@@ -54,33 +45,9 @@ pub(crate) async fn serve(
 ) -> Result<Served, Failure> {
     let listeners = Listeners::open(options).await?;
     let mut directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
-    let identity = directory.identity.as_ref();
-    match identity.map(|it| (it.version, it.upgrade.clone())) {
-        Some((1, _)) => {
-            drop((listeners, directory));
-            return upgrade::serve_format_1(options, stop).await;
-        }
-        Some((_, Some(plan))) => upgrade::convert(options, &mut directory, &plan)?,
-        Some((_, None)) => {}
-        // The host refuses to start until other nodes can need this one.
-        None if restore::has_begun_cluster(&directory) => {}
-        None => {
-            if DATA.iter().any(|name| directory.path(name).exists()) {
-                let path = options.data.display();
-                let text = format!(
-                    "{path} contains only a part of a backup, or lacks `identity.json`; run `restore` again, or put this file back"
-                );
-                return Err(text.into());
-            }
-            if !options.join && options.own_peer().is_none() {
-                return Err(format!(
-                    "`--peers` does not contain node {}: add it to `--peers`, or add `--join` to join an existing cluster",
-                    options.id
-                )
-                .into());
-            }
-            directory.store_identity(&options.cluster, options.id)?;
-        }
+    // After such a restore, the host refuses to start until other nodes can need this one.
+    if directory.identity.is_none() && !restore::has_begun_cluster(&directory) {
+        begin(options, &mut directory)?;
     }
     let reason = match run(options, &mut directory, listeners, stop).await {
         Ok(None) => return Ok(Served::Stopped),
@@ -97,6 +64,25 @@ pub(crate) async fn serve(
     let kept = directory::rejoin(&options.data)?;
     tracing::warn!(%kept, "{reason}; this node receives all data again");
     Ok(Served::StartAgain)
+}
+
+/// Makes an empty directory that of this node.
+fn begin(options: &Options, directory: &mut NodeDirectory) -> Result<(), Failure> {
+    if DATA.iter().any(|name| directory.path(name).exists()) {
+        let path = options.data.display();
+        let text = format!(
+            "{path} contains only a part of a backup, or lacks `identity.json`; run `restore` again, or put this file back"
+        );
+        return Err(text.into());
+    }
+    if !options.join && options.own_peer().is_none() {
+        return Err(format!(
+            "`--peers` does not contain node {}: add it to `--peers`, or add `--join` to join an existing cluster",
+            options.id
+        )
+        .into());
+    }
+    directory.store_identity(&options.cluster, options.id)
 }
 
 fn is_damage(error: &Failure) -> bool {
@@ -153,42 +139,6 @@ async fn mark_placed(database: &Database, directory: &NodeDirectory) -> std::con
     std::future::pending().await
 }
 
-/// The open files of a node, and its host before it starts.
-pub(crate) struct Parts {
-    pub(crate) state: Arc<Data>,
-    files: Arc<RegionFiles>,
-    notices: mpsc::UnboundedReceiver<Notice>,
-    pub(crate) host: HostBuilder,
-    pub(crate) first: OnDisk<RegionMachine>,
-}
-
-impl Parts {
-    /// The host accepts other nodes on the socket `peers`.
-    pub(crate) fn open(
-        options: &Options,
-        directory: &NodeDirectory,
-        peers: Option<TcpListener>,
-    ) -> Result<Self, Failure> {
-        let state = Data::open(&directory.path("state.redb"))?;
-        let host = options.host(directory, peers.map(TcpListener::into_std).transpose()?)?;
-        // Each placed region has two open files.
-        let _files = http::raise_file_limit();
-        let (sender, notices) = mpsc::unbounded_channel();
-        let files = RegionFiles::new(
-            directory.path(FOLDER),
-            state.notices.get_or_init(|| sender).clone(),
-        );
-        files.shared.get_or_init(|| Arc::downgrade(&state));
-        Ok(Self {
-            host: with_regions(host, &files),
-            first: OnDisk(RegionMachine::new(Arc::clone(&state), RegionId::FIRST)),
-            state,
-            files,
-            notices,
-        })
-    }
-}
-
 /// Runs the node until `stop` completes, or until it has to begin with an empty directory. Returns
 /// the reason in the second case.
 async fn run(
@@ -197,7 +147,7 @@ async fn run(
     listeners: Listeners,
     stop: impl Future<Output = ()>,
 ) -> Result<Option<String>, Failure> {
-    let metrics = Arc::new(metrics::install());
+    let metrics = Arc::new(Metrics::install());
     let Parts {
         state,
         files,
@@ -216,11 +166,13 @@ async fn run(
         restore::make_member(options, directory)?;
     }
     let database = Database::new(options, state, files, Arc::clone(&disk), group, &metrics);
-    let api = Api {
-        database: Arc::clone(&database),
-        metrics,
-        host: http::host_of(&options.listen).into(),
-    };
+    let clients = api::serve(
+        options,
+        listeners.clients.into_std()?,
+        Arc::clone(&database),
+    );
+    // Clients get answers until the node has stopped.
+    let mut clients = tokio::spawn(clients);
     let running = [
         tokio::spawn(disk.watch()),
         tokio::spawn(Arc::clone(&database).maintain_placed()),
@@ -228,9 +180,6 @@ async fn run(
         tokio::spawn(Arc::clone(&database).maintain()),
         tokio::spawn(Arc::clone(&database).write_checkpoints()),
         tokio::spawn(Arc::clone(&database).keep_up()),
-        tokio::spawn(async move {
-            http::serve(listeners.clients, listeners.tls, Arc::new(api)).await;
-        }),
     ];
     tracing::info!(
         id = options.id, clients = %options.listen, peers = options.listen_peers()?, "serving"
@@ -239,11 +188,13 @@ async fn run(
         () = stop => Ok(None),
         reason = unusable(&database) => Ok(Some(reason)),
         error = admin::serve(options, Arc::clone(&database)) => Err(error),
+        Ok(Err(error)) = &mut clients => Err(format!("TLS: {error}").into()),
         never = mark_placed(&database, directory) => match never {},
     };
     tracing::info!("stopping, and transferring the leadership to other nodes");
     let leaves = matches!(reason, Ok(Some(_)));
     drop(timeout(if leaves { LEAVE } else { STOP }, database.stop()).await);
+    clients.abort();
     for task in running {
         task.abort();
     }
@@ -256,18 +207,15 @@ async fn run(
 
 /// The sockets on which a node listens.
 struct Listeners {
-    tls: Option<TlsAcceptor>,
     clients: TcpListener,
     peers: TcpListener,
 }
 
 impl Listeners {
     async fn open(options: &Options) -> Result<Self, Failure> {
-        let tls = options.tls().as_ref().map(tls::acceptor);
-        let tls = tls.transpose().map_err(|error| format!("TLS: {error}"))?;
         let clients = listen_for_clients(options).await?;
         let peers = listen(options, &options.listen_peers()?).await?;
-        if tls.is_none() {
+        if options.tls().is_none() {
             tracing::warn!("connections are not encrypted, because there is no certificate");
         }
         if let Some(files) = options.tls()
@@ -279,19 +227,8 @@ impl Listeners {
                 "one authority signs nodes and clients, so a client's certificate passes the check between nodes; name another one in `--tls-client-ca`"
             );
         }
-        Ok(Self {
-            tls,
-            clients,
-            peers,
-        })
+        Ok(Self { clients, peers })
     }
-}
-
-/// Listens at an address. Returns an error if other machines can reach it, unless connections are
-/// encrypted, or the operator trusts the network.
-pub(crate) async fn listen(options: &Options, address: &str) -> Result<TcpListener, Failure> {
-    let lack = "connections are not encrypted: add `--tls-cert`, `--tls-key` and `--tls-ca`";
-    bind(options, address, options.tls().is_none().then_some(lack)).await
 }
 
 /// A client can read and change all data and the members. TLS alone checks only the node, so a
@@ -309,30 +246,13 @@ async fn listen_for_clients(options: &Options) -> Result<TcpListener, Failure> {
     bind(options, &options.listen, lack).await
 }
 
-/// `lack` says why this socket is not safe for other machines, if it is not.
-async fn bind(
-    options: &Options,
-    address: &str,
-    lack: Option<&str>,
-) -> Result<TcpListener, Failure> {
-    let failed =
-        |error| format!("{address}: {error}; is it in use, or not a HOST:PORT of this machine?");
-    let found: Vec<SocketAddr> = lookup_host(address).await.map_err(failed)?.collect();
-    let is_reachable = |address: &&SocketAddr| !address.ip().to_canonical().is_loopback();
-    match found.iter().find(is_reachable).zip(lack) {
-        Some((reachable, lack)) if !options.insecure => Err(format!(
-            "other machines can reach {reachable}, but {lack}. Or listen on 127.0.0.1, or add `--insecure` if you trust the network"
-        )
-        .into()),
-        _ => Ok(TcpListener::bind(&*found).await.map_err(failed)?),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use almadia_host::Host;
+    use almadia_host::{Host, OnDisk};
 
     use super::*;
+    use crate::region::RegionId;
+    use crate::state::{RegionMachine, State as Data};
 
     #[test]
     fn damaged_nodes_leave_one_at_a_time() {
@@ -366,5 +286,54 @@ mod tests {
             (0..100).all(|second| !may_leave(&status, second)),
             "another node has left"
         );
+    }
+
+    #[cfg(feature = "otlp")]
+    #[tokio::test]
+    async fn a_failed_call_is_an_error_in_the_trace_of_its_client() {
+        use opentelemetry::trace::{Status, TracerProvider as _};
+        use opentelemetry_sdk::error::OTelSdkResult;
+        use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        use tracing_subscriber::layer::SubscriberExt as _;
+
+        #[derive(Debug)]
+        struct Spans(std::sync::mpsc::Sender<Vec<SpanData>>);
+
+        impl SpanExporter for Spans {
+            async fn export(&self, spans: Vec<SpanData>) -> OTelSdkResult {
+                drop(self.0.send(spans));
+                Ok(())
+            }
+        }
+
+        let (sender, spans) = std::sync::mpsc::channel();
+        let traces = SdkTracerProvider::builder().with_simple_exporter(Spans(sender));
+        let layer = tracing_opentelemetry::layer().with_tracer(traces.build().tracer("test"));
+        // Other tests use the same spans at the same time, so a subscriber for only this thread could
+        // stay unnoticed.
+        tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer))
+            .unwrap();
+        let (trace, parent) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
+        let body = r#"{"jsonrpc": "2.0", "id": 1, "method": "unknown"}"#;
+        let request = format!(
+            "POST /rpc HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTraceparent: 00-{trace}-{parent}-01\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let directory = tempfile::tempdir().unwrap();
+        let options = Options::of_test(directory.path(), 1);
+        let call = async {
+            let mut client = tokio::net::TcpStream::connect(&options.listen)
+                .await
+                .unwrap();
+            client.write_all(request.as_bytes()).await.unwrap();
+            client.read_to_end(&mut Vec::new()).await.unwrap();
+        };
+        serve(&options, call).await.unwrap();
+        let mut spans = spans.try_iter().flatten();
+        let span = spans.find(|it| it.span_context.trace_id().to_string() == trace);
+        let span = span.unwrap();
+        assert_eq!(span.parent_span_id.to_string(), parent);
+        assert!(matches!(span.status, Status::Error { .. }), "{span:?}");
     }
 }

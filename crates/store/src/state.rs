@@ -7,6 +7,8 @@
 mod changing;
 mod copying;
 mod files;
+#[cfg(feature = "format-1")]
+mod format_1;
 mod placed;
 mod reading;
 #[cfg(test)]
@@ -27,11 +29,10 @@ use tokio::sync::{mpsc, watch};
 
 use self::changing::Changing;
 pub(crate) use self::copying::{Export, read_pair, write_pair};
-pub(crate) use self::files::{FOLDER, PlacedMachine, RegionFiles};
+pub(crate) use self::files::{PlacedMachine, RegionFiles};
 pub(crate) use self::placed::content_bounds;
 pub(crate) use self::reading::{Answer, Question};
 pub(crate) use self::unpacking::{UNPACKING, Unpacked};
-pub(crate) use self::verifying::CheckedData;
 use crate::command::{Message, Reply};
 use crate::kv::{Filling, Key, Kv, Layers};
 use crate::region::{KeyRange, Region, RegionId, gaps};
@@ -54,9 +55,6 @@ const REGION: u8 = b'g';
 /// The first byte of the keys that map a node to its address for clients. These records belong to
 /// the first region.
 const NODE: u8 = b'n';
-/// The first byte of the keys that map a region to its description in format 1.
-#[cfg(feature = "format-1")]
-const REGION_1: u8 = b'r';
 /// The first byte of the keys that map a region to a position in its log. After a restart, the node
 /// continues with the command after this position. The position differs between nodes.
 const POSITION: u8 = b'p';
@@ -121,16 +119,9 @@ fn region_of(key: &[u8]) -> RegionId {
     RegionId(id.map_or(0, |id| u64::from_be_bytes(*id)))
 }
 
-/// Work that a command leaves to the node.
-pub(crate) enum Notice {
-    /// The id of a comparison, and the data at its position in the log.
-    Compare(u64, Box<CheckedData>),
-    Told(Message),
-}
-
 /// The data of the regions in one file.
 pub(crate) struct State {
-    pub(crate) notices: OnceLock<mpsc::UnboundedSender<Notice>>,
+    pub(crate) notices: OnceLock<mpsc::UnboundedSender<Message>>,
     /// Whether a range has changed since the last search for records that belong to no region.
     may_shrink: AtomicBool,
     pub(crate) kv: Kv,
@@ -230,36 +221,6 @@ impl State {
         self.kv.read().is_closed()
     }
 
-    /// Converts all records of format 1 to the current format, durably. Has no effect if there are
-    /// none.
-    #[cfg(feature = "format-1")]
-    pub(crate) fn convert(&self) -> io::Result<()> {
-        let old = records_of(&self.kv.read(), REGION_1)?;
-        if old.is_empty() {
-            return Ok(());
-        }
-        let mut layers = self.kv.write();
-        for (id, region) in old {
-            let region: almadia_store_1::region::Region = decode(&region)?;
-            let new = Region {
-                range: KeyRange {
-                    start: region.range.start,
-                    end: region.range.end,
-                },
-                version: region.version,
-                numbered_writes: region.numbered_writes,
-                sessions: region.sessions,
-                has_forgotten: region.has_forgotten,
-                held_by: None,
-            };
-            layers.set(key_of(REGION, id), Some(encode(&new)));
-            layers.set(key_of(REGION_1, id), None);
-        }
-        layers.commit();
-        drop(layers);
-        self.checkpoint()
-    }
-
     /// Stores durably whether the cluster of this node was recovered, and possibly lacks regions.
     pub(crate) fn set_recovered(&self, is_recovered: bool) -> io::Result<()> {
         let mut layers = self.kv.write();
@@ -300,7 +261,7 @@ impl State {
             while let Some((key, mut value)) = read_pair(from)? {
                 if key.first() == Some(&REGION) {
                     has_regions = true;
-                    // The region was sealed, or an earlier release has held it for this backup.
+                    // The region was sealed, or held for this backup.
                     let mut region: Region = decode(&value)?;
                     region.held_by = None;
                     value = encode(&region);
@@ -416,12 +377,7 @@ impl DiskStateMachine for RegionMachine {
         drop(layers);
         crate::metrics::count_applied(commands.len());
         if let Some(node) = self.state.notices.get() {
-            for mut notice in notices {
-                if let Notice::Compare(_, data) = &mut notice {
-                    self.add_checks(data);
-                }
-                drop(node.send(notice));
-            }
+            notices.into_iter().for_each(|it| drop(node.send(it)));
         }
         if has_split {
             self.state.may_shrink.store(true, Ordering::Relaxed);

@@ -388,6 +388,20 @@ async fn batches_of_calls() {
 }
 
 #[tokio::test]
+async fn the_answers_to_a_batch_have_a_limit() {
+    let node = Node::start().await;
+    let put = json!({ "key": "a", "value": "a".repeat(1 << 20) });
+    node.call("put", put).await;
+    let get = json!({ "jsonrpc": "2.0", "id": 1, "method": "get", "params": { "key": "a" } });
+    let answers = node.post(json!(vec![get; 100]).to_string()).await.unwrap();
+    let answers = answers.as_array().unwrap();
+    let done = answers.iter().take_while(|it| it["error"].is_null());
+    assert_eq!((answers.len(), done.count()), (100, 64));
+    assert_refused(&answers[64], -32000, "too large");
+    node.serves_on().await;
+}
+
+#[tokio::test]
 async fn notifications() {
     let node = Node::start().await;
     let told = r#"{"jsonrpc": "2.0", "method": "put", "params": {"key": "a", "value": "1"}}"#;

@@ -14,6 +14,8 @@ mod cli;
 mod connections;
 mod damage;
 mod dashboard;
+#[cfg(feature = "format-1")]
+mod format_1;
 mod full_disk;
 mod health;
 mod limits;

@@ -1,5 +1,4 @@
-//! Directories and backups that released versions have written: they open completely. Those of the
-//! first release do so whenever the nodes are killed on the way.
+//! Directories and backups that released versions have written: they open completely.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -22,7 +21,7 @@ const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Unpacks the directories of a cluster, whose nodes were killed while they ran.
-fn unpack(format: u32, directory: &Path) {
+pub(crate) fn unpack(format: impl std::fmt::Display, directory: &Path) {
     let archive = format!("{DATA}/store-format-{format}.tar.xz");
     let unpacked = Command::new("tar")
         .arg("-xJf")
@@ -34,12 +33,12 @@ fn unpack(format: u32, directory: &Path) {
 }
 
 /// Returns the keys and values that must be there, in base64.
-fn expected(format: u32) -> BTreeMap<String, String> {
+pub(crate) fn expected(format: u32) -> BTreeMap<String, String> {
     let text = std::fs::read(format!("{DATA}/store-format-{format}.expected.json"));
     serde_json::from_slice(&text.unwrap()).unwrap()
 }
 
-async fn read_all(client: &mut Client) -> Result<BTreeMap<String, String>, CallError> {
+pub(crate) async fn read_all(client: &mut Client) -> Result<BTreeMap<String, String>, CallError> {
     let scan = json!({ "limit": 10_000, "encoding": "base64" });
     let answer = client.call("scan", scan).await?;
     assert!(answer["next"].is_null());
@@ -50,25 +49,8 @@ async fn read_all(client: &mut Client) -> Result<BTreeMap<String, String>, CallE
         .collect())
 }
 
-/// Waits until a node has the current format, and answers.
-#[cfg(feature = "format-1")]
-async fn wait_for_upgrade(client: &mut Client) {
-    let deadline = Instant::now() + PATIENCE;
-    // Only nodes of this format report their state.
-    while client
-        .call("cluster.status", json!({}))
-        .await
-        .map_or(true, |status| status["state"] != "running")
-        || client.call("get", json!({ "key": "any" })).await.is_err()
-    {
-        assert!(Instant::now() < deadline, "the node is not upgraded");
-        sleep(Duration::from_millis(100)).await;
-    }
-}
-
-#[cfg(not(feature = "format-1"))]
 #[test]
-fn format_1_is_refused_without_its_feature() {
+fn a_node_refuses_format_1_and_names_the_converter() {
     let directory = TempDir::new().unwrap();
     unpack(1, directory.path());
     let cluster = Processes::local(&directory.path().join("data"), 3, None, Vec::new())
@@ -80,49 +62,8 @@ fn format_1_is_refused_without_its_feature() {
     let before = files();
     let refused = cluster.command(0, &["serve"]).output().unwrap();
     assert!(!refused.status.success());
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("without the feature `format-1`"));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("`almadia-store convert`"));
     assert!(files() == before, "the data stay unchanged");
-}
-
-#[cfg(feature = "format-1")]
-#[tokio::test]
-async fn released_data_open_completely() {
-    use rand::rngs::SmallRng;
-    use rand::{RngExt as _, SeedableRng as _};
-
-    let directory = TempDir::new().unwrap();
-    unpack(1, directory.path());
-    let data = directory.path().join("data");
-    let mut cluster = Processes::local(&data, 3, None, Vec::new())
-        .unwrap()
-        .with_program(Path::new(PROGRAM));
-    let mut dice = SmallRng::seed_from_u64(1);
-    for at in 0..3 {
-        cluster.start(at).unwrap();
-    }
-    // The first ones are killed before the nodes agree, and the later ones while they convert their
-    // data.
-    for _ in 0..12 {
-        sleep(Duration::from_millis(dice.random_range(100..1_500))).await;
-        let at = dice.random_range(0..3);
-        cluster.kill(at);
-        cluster.start(at).unwrap();
-    }
-    for at in 0..3 {
-        let mut client = cluster.client(at, PATIENCE);
-        wait_for_upgrade(&mut client).await;
-        assert_eq!(read_all(&mut client).await.unwrap(), expected(1));
-        assert!(
-            !cluster.dir(at).join("log").exists(),
-            "the old log is removed"
-        );
-    }
-    let mut client = cluster.client(0, PATIENCE);
-    let status = client.call("cluster.status", json!({})).await.unwrap();
-    assert_eq!(status["regions"].as_array().unwrap().len(), 2);
-    let put = json!({ "key": "new", "value": "1" });
-    client.call("put", put).await.unwrap();
-    cluster.stop_all().await;
 }
 
 /// The first port of the released clusters. Their directories contain the addresses of their nodes.
@@ -150,7 +91,11 @@ async fn wait_for_ports(cluster: &Processes) {
 
 /// Checks that each node returns these keys and values, and that the replicas of all regions are
 /// equal.
-async fn check_content(cluster: &Processes, content: &BTreeMap<String, String>, regions: usize) {
+pub(crate) async fn check_content(
+    cluster: &Processes,
+    content: &BTreeMap<String, String>,
+    regions: usize,
+) {
     for at in 0..cluster.nodes.len() {
         let mut client = cluster.client(at, PATIENCE);
         assert_eq!(&read_all(&mut client).await.unwrap(), content);

@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 
 use almadia::{Bytes, LogId, LogIndex, ReadState};
 
-use super::history::{History, Impossible, Moment, register_of};
-use crate::embedder::Machine;
-use crate::node::Batch;
+use super::history::{History, Moment};
+use crate::embedder::{Machine, register_of};
+use crate::output::Batch;
 use crate::state_machine::StateMachine;
+use crate::violation::Impossible;
 
 /// A read that has received its read index, and waits until the node has applied that index.
 #[derive(Clone, Copy, Debug)]

@@ -22,15 +22,8 @@
 
 use std::collections::BTreeMap;
 
-use thiserror::Error;
-
-/// The number of registers.
-pub(crate) const REGISTERS: usize = 4;
-
-/// Returns the register that the write or read with this number uses.
-pub(crate) fn register_of(number: u64) -> usize {
-    usize::try_from(number % REGISTERS as u64).unwrap_or(0)
-}
+use crate::embedder::{REGISTERS, register_of};
+use crate::violation::Impossible;
 
 /// A point in time, as a number. Each event has a different number.
 pub(crate) type Moment = u64;
@@ -52,25 +45,6 @@ struct Value {
 pub(crate) struct History {
     now: Moment,
     registers: [BTreeMap<u64, Value>; REGISTERS],
-}
-
-/// The reason why the reads and writes of clients are not linearizable.
-#[derive(Clone, Copy, Debug, Error, PartialEq, Eq, Hash)]
-pub enum Impossible {
-    /// A read returned a value that no client had begun to write.
-    #[error("a client read {value} before any client had started to write it")]
-    FromNowhere {
-        /// The value.
-        value: u64,
-    },
-    /// According to the results of clients, one register contained two values at the same time.
-    #[error("one register contained both {one} and {other} at the same time")]
-    AtOnce {
-        /// One value.
-        one: u64,
-        /// The other.
-        other: u64,
-    },
 }
 
 impl Default for History {

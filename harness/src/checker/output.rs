@@ -9,7 +9,7 @@ use super::{Checked, Checker, Known, rules, state, witnesses};
 use crate::digest::Digest;
 use crate::embedder::Embedder;
 use crate::host::Host;
-use crate::node::Batch;
+use crate::output::Batch;
 use crate::violation::ViolationKind;
 
 impl Checker {

@@ -22,7 +22,7 @@
 use almadia::{Bytes, LogIndex, NodeId, ReadState};
 
 use super::Checked;
-use crate::node::Batch;
+use crate::output::Batch;
 use crate::violation::ViolationKind;
 
 /// A read that has no result yet.

@@ -9,7 +9,8 @@ use almadia::{Entry, HardState, LogIndex, NodeId, Payload, RoleKind, Term};
 use super::{Checked, Checker};
 use crate::embedder::{Embedder, Store};
 use crate::host::Host;
-use crate::node::{Kind, Node};
+use crate::kind::Kind;
+use crate::node::Node;
 use crate::violation::ViolationKind;
 
 pub(super) fn broken(node: NodeId, what: String) -> Checked {

@@ -9,7 +9,8 @@ use super::Checked;
 use super::rules::broken;
 use crate::embedder::Embedder;
 use crate::host::Host;
-use crate::node::{Batch, Kind};
+use crate::kind::Kind;
+use crate::output::Batch;
 use crate::violation::ViolationKind;
 
 /// Checks that the machine has a state. `what` is the action of the node that needs one.

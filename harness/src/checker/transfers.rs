@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use almadia::{NodeId, Term, TransferOutcome};
 
 use super::Checked;
-use crate::node::Batch;
+use crate::output::Batch;
 use crate::violation::ViolationKind;
 
 /// An accepted transfer whose result has not been reported yet.

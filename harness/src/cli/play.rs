@@ -28,8 +28,8 @@ use tokio::runtime::Builder;
 use tokio::task::{LocalSet, spawn_local};
 
 use self::history::History;
+use self::scenario::Action;
 use self::view::View;
-use self::world::Action;
 use super::NOTHING_DONE;
 
 const PAGE: &str = include_str!("../play/page.html");

@@ -11,7 +11,8 @@ use almadia::{Body, Bytes, LogId, MembershipChange, Message, NodeId, Payload, Pr
 use super::Cluster;
 use crate::embedder::{Embedder, Machine};
 use crate::host::{Groups, Host};
-use crate::node::{Embedding, Kind, Node};
+use crate::kind::{Embedding, Kind};
+use crate::node::Node;
 use crate::spec::Translator;
 use crate::trace::What;
 use crate::violation::ViolationKind;

@@ -19,8 +19,9 @@ use crate::dice::Dice;
 use crate::digest::Digest;
 use crate::disk::{EmbedderFault, Write};
 use crate::embedder::{Embedder, Store};
-use crate::host::{DiskMode, Host};
-use crate::node::{Batch, Kind};
+use crate::host::{DiskMode, Host, PowerFailure};
+use crate::kind::Kind;
+use crate::output::Batch;
 use crate::spec::NodeTrace;
 use crate::trace::What;
 use crate::unreliable::Unreliable;
@@ -55,26 +56,6 @@ enum Step {
     Apply(Vec<Entry>, Option<ConfState>),
     Answer(ReadState),
     CreateSnapshot(Snapshot),
-}
-
-/// A planned power failure during a write of a node that uses `drive`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PowerFailure {
-    /// A countdown to the power failure. Each call of `drive` that writes data reduces it by one.
-    /// When it is 0, the power fails during the next write.
-    writes_left: u64,
-    /// Whether the disk completes the write that the power failure interrupts. A completed write
-    /// survives the crash if the node has requested an fsync for it. All other interrupted writes
-    /// are lost.
-    is_durable: bool,
-}
-
-impl PowerFailure {
-    /// Loses the next write.
-    pub(crate) const NEXT_WRITE: Self = Self {
-        writes_left: 0,
-        is_durable: false,
-    };
 }
 
 /// The callbacks of one call of `drive`. They record what the node requests.

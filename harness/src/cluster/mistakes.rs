@@ -8,11 +8,13 @@ use almadia::{
     Snapshot, StartError,
 };
 
-use super::{Cluster, PowerFailure};
+use super::Cluster;
 use crate::disk::Disk;
 use crate::embedder::{Embedder, Store};
+use crate::host::PowerFailure;
+use crate::kind::Kind;
 use crate::mistake::Mistake;
-use crate::node::{Kind, Node};
+use crate::node::Node;
 use crate::trace::What;
 use crate::violation::ViolationKind;
 

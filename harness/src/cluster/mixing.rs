@@ -9,7 +9,7 @@ use almadia::{Body, LogIndex, Message, NodeId, Term};
 
 use super::Cluster;
 use crate::embedder::Embedder;
-use crate::node::Kind;
+use crate::kind::Kind;
 
 /// The senders of snapshots and leadership transfers that are not complete yet. When a snapshot or
 /// transfer is complete, the statistics count it only if its sender and its receiver use different

@@ -9,7 +9,8 @@ use super::Cluster;
 use crate::disk::{EmbedderFault, Write};
 use crate::duty::Duty;
 use crate::embedder::Embedder;
-use crate::node::{Batch, Node};
+use crate::node::Node;
+use crate::output::Batch;
 use crate::trace::What;
 use crate::violation::ViolationKind;
 

@@ -8,8 +8,9 @@ use almadia::{ConfState, EntriesRequest, LogId, NodeId, Payload, Purpose, RoleKi
 use super::Cluster;
 use crate::checker::is_quorum;
 use crate::embedder::Embedder;
-use crate::host::{Groups, Host, Settings};
+use crate::host::{Groups, Host};
 use crate::node::Node;
+use crate::settings::Settings;
 use crate::violation::ViolationKind;
 
 /// The maximum number of ticks until the cluster must commit the next command while some links are

@@ -7,7 +7,8 @@ use almadia::{HardState, LogIndex, NodeId, Storage};
 use super::Cluster;
 use crate::action::{Action, MachineAction, Request};
 use crate::embedder::{Embedder, Store};
-use crate::node::{Kind, Node};
+use crate::kind::Kind;
+use crate::node::Node;
 use crate::trace::What;
 use crate::unreliable::Answers;
 

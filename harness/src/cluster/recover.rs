@@ -7,7 +7,8 @@ use almadia::{LogId, NodeId, RoleKind};
 
 use super::Cluster;
 use crate::embedder::Embedder;
-use crate::node::{Kind, Node};
+use crate::kind::Kind;
+use crate::node::Node;
 use crate::unreliable::Answers;
 use crate::violation::ViolationKind;
 

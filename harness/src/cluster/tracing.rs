@@ -3,10 +3,7 @@
 //! Owns the choice of recorded events. Must not change the run. If there is no recorder, each call
 //! costs one comparison.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-use almadia::{Bytes, Event, Message, NodeId, Observer};
+use almadia::{Bytes, Message, NodeId};
 
 use super::Cluster;
 use crate::disk::Write;
@@ -14,67 +11,6 @@ use crate::embedder::Embedder;
 use crate::trace::{Trace, TraceRecorder, What};
 use crate::unreliable::Answers;
 use crate::violation::ViolationKind;
-
-/// Collects the events that a node reports during a call. The cluster records them after the call.
-#[derive(Debug, Default)]
-pub(crate) struct Tap {
-    /// The collected events, or `None` if the run is not recorded.
-    told: Mutex<Option<Vec<What>>>,
-    /// The first collected event that reports a fault of the run loop.
-    report: Mutex<Option<String>>,
-    /// Whether `report` contains an event. This flag makes the check cheap.
-    has_report: AtomicBool,
-}
-
-impl Tap {
-    fn open(&self) {
-        self.lock().get_or_insert_default();
-    }
-
-    fn close(&self) {
-        *self.lock() = None;
-    }
-
-    fn take(&self) -> Vec<What> {
-        self.lock().as_mut().map(std::mem::take).unwrap_or_default()
-    }
-
-    /// Discards the collected events. Call this after a trial on a clone, because a clone reports
-    /// its events to the observer of the original node.
-    pub(crate) fn forget(&self) {
-        drop(self.take());
-        drop(self.take_report());
-    }
-
-    /// Returns the first fault of the run loop that the node has reported since the last call of
-    /// this method. Returns `None` if there was no report.
-    pub(crate) fn take_report(&self) -> Option<String> {
-        if !self.has_report.swap(false, Ordering::Relaxed) {
-            return None;
-        }
-        let mut report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
-        report.take()
-    }
-
-    /// Locks the list of events. A panic of a node does not damage this list, so a poisoned lock
-    /// can still be used.
-    fn lock(&self) -> MutexGuard<'_, Option<Vec<What>>> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Observer for Tap {
-    fn on_event(&self, _: NodeId, event: &Event<'_>) {
-        if let Event::ChangeOverdue { .. } = event {
-            let mut report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
-            report.get_or_insert_with(|| format!("{event:?}"));
-            self.has_report.store(true, Ordering::Relaxed);
-        }
-        if let Some(told) = &mut *self.lock() {
-            told.push(What::told(event));
-        }
-    }
-}
 
 impl<E: Embedder> Cluster<E> {
     /// Records the run from now on, under this name. Keeps about `max_events` events, and removes
@@ -251,7 +187,7 @@ impl<E: Embedder> Cluster<E> {
 #[cfg(test)]
 mod tests {
     use super::Cluster;
-    use crate::host::Settings;
+    use crate::settings::Settings;
     use crate::trace::{Trace, What};
 
     /// Returns the number of notes in the record of a run.

@@ -6,7 +6,7 @@
 
 use almadia::{LogId, LogIndex, Membership, NodeId, RawNode, Storage, Term};
 
-use super::machine::{Claim, Effect, Machine, Place};
+use super::machine::{Claim, Effect, Machine, Place, has_quorum};
 use crate::violation::ViolationKind;
 
 type Checked = Result<(), ViolationKind>;
@@ -227,17 +227,6 @@ pub(super) fn check_witnesses(machines: &[&Machine], may_change: bool) -> Checke
         }
     }
     Ok(())
-}
-
-/// Returns whether the nodes for which `is_among` returns true are a majority of the voters. In a
-/// joint membership, they must be a majority in both configurations. Does not use the core's own
-/// function, because that function is also tested here.
-pub(super) fn has_quorum(membership: &Membership, is_among: impl Fn(NodeId) -> bool) -> bool {
-    let is_majority = |voters: &[NodeId]| {
-        let count = voters.iter().filter(|&&voter| is_among(voter)).count();
-        voters.is_empty() || count * 2 > voters.len()
-    };
-    is_majority(membership.incoming()) && is_majority(membership.outgoing())
 }
 
 /// Checks the match indexes of a leader: each peer must really have the leader's entries up to this

@@ -245,3 +245,14 @@ pub(super) fn describe(message: &Message) -> String {
         message.body, message.from, message.term
     )
 }
+
+/// Returns whether the nodes for which `is_among` returns true are a majority of the voters. In a
+/// joint membership, they must be a majority in both configurations. Does not use the core's own
+/// function, because that function is also tested here.
+pub(super) fn has_quorum(membership: &Membership, is_among: impl Fn(NodeId) -> bool) -> bool {
+    let is_majority = |voters: &[NodeId]| {
+        let count = voters.iter().filter(|&&voter| is_among(voter)).count();
+        voters.is_empty() || count * 2 > voters.len()
+    };
+    is_majority(membership.incoming()) && is_majority(membership.outgoing())
+}

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 
 use almadia::multi::{Change, Content, Failure, GroupId, MachineId, Parcel, Phase, Record, Split};
-use almadia::{Applied, Body, Entry, LogId, LogIndex, NodeId, Term, VoteResponse};
+use almadia::{
+    Applied, Body, Entry, LogId, LogIndex, NodeId, RawNode, Storage, Term, VoteResponse,
+};
 use rustc_hash::FxHashMap;
 
-use super::engine::{Command, KEYS, Part};
+use super::keys::{Command, KEYS, Part};
 use super::log::MemLog;
-use super::process::Set;
 use super::report::{Counts, Event, Situation};
 use crate::Dice;
 
@@ -260,8 +261,11 @@ impl Judge {
         }
     }
 
-    pub(super) fn check_nodes(&mut self, set: &Set) {
-        for (group, node) in set.ids().filter_map(|it| Some((it, set.node(it)?))) {
+    pub(super) fn check_nodes<'a, S: Storage + 'a>(
+        &mut self,
+        nodes: impl Iterator<Item = (GroupId, &'a RawNode<S>)>,
+    ) {
+        for (group, node) in nodes {
             let (id, term) = (node.id(), node.current_term());
             if node.leader() == Some(id) && *self.leaders.entry((group, term)).or_insert(id) != id {
                 self.fail(format!("group {group} has two leaders in term {term}"));

@@ -7,11 +7,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use almadia::Config;
 use almadia::multi::{GroupId, MachineId, Settings};
 
-use super::engine::KEYS;
+use super::keys::KEYS;
 use super::process::{Process, StandardLoop};
-use super::report::{Counts, Event, Violation};
+use super::report::{Call, Counts, Event, Violation};
 use super::rest::PATIENCE;
-use super::world::{Call, Faults, Step, TICK, World};
+use super::world::{Faults, Step, TICK, World};
 use crate::Dice;
 
 /// The number of ticks with calls and faults.

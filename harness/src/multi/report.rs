@@ -9,8 +9,6 @@ use almadia::multi::{Admission, Change, Content, Failure, GroupId, Parcel};
 use almadia::{Body, Bytes, LogId};
 use almadia_proto::Decode;
 
-use super::world::Call;
-
 macro_rules! situations {
     ($($name:ident: $text:literal,)*) => {
         /// Something that random runs must reach, or their checks would prove little.
@@ -157,4 +155,24 @@ fn describe((group, content): (GroupId, Content)) -> String {
         }
     };
     format!("{group}: {to} gets from {from} in term {term}: {what}")
+}
+
+/// A call of a client, for [`World::call`]. Machines are numbered from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Call {
+    /// Writes a key, with a command that has this number of further bytes.
+    Write(usize, usize),
+    /// Reads a key.
+    Read(usize),
+    /// Splits the range before a key.
+    Split(usize),
+    /// Moves a replica from one machine to another.
+    Move(u32, u32),
+    /// Adds a replica on a machine.
+    Add(u32),
+    /// Removes the replica of a machine.
+    Remove(u32),
+    /// Hands the leadership to a machine.
+    Transfer(u32),
 }

@@ -13,34 +13,15 @@ use almadia::multi::{
 };
 use almadia_proto::{Decode, Encode};
 
-use super::engine::{Caller, KEYS, Part, Ranges, Store};
+use super::engine::{Caller, Ranges, Store};
 use super::judge::Judge;
+use super::keys::{KEYS, Part};
 use super::log::MemLog;
 use super::process::{Io, Outcome, Process, Request, Set, StandardLoop};
-use super::report::{Event, Situation};
+use super::report::{Call, Event, Situation};
 
 /// The units of time in one tick.
 pub(super) const TICK: u64 = 10;
-
-/// A call of a client, for [`World::call`]. Machines are numbered from 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Call {
-    /// Writes a key, with a command that has this number of further bytes.
-    Write(usize, usize),
-    /// Reads a key.
-    Read(usize),
-    /// Splits the range before a key.
-    Split(usize),
-    /// Moves a replica from one machine to another.
-    Move(u32, u32),
-    /// Adds a replica on a machine.
-    Add(u32),
-    /// Removes the replica of a machine.
-    Remove(u32),
-    /// Hands the leadership to a machine.
-    Transfer(u32),
-}
 
 /// The rates of the faults, in permille.
 #[derive(Clone, Copy, Debug, Default)]
@@ -418,7 +399,9 @@ impl<P: Process> World<P> {
             let what = format!("machine {machine} fails: {error}");
             self.judge.borrow_mut().fail(what);
         }
-        self.judge.borrow_mut().check_nodes(process.set());
+        let set = process.set();
+        let nodes = set.ids().filter_map(|it| Some((it, set.node(it)?)));
+        self.judge.borrow_mut().check_nodes(nodes);
         io.parcels.drain(..).for_each(|it| self.send(machine, &it));
         let mut is_delicate = false;
         for writes in io.batches.drain(..) {

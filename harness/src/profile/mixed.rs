@@ -6,8 +6,8 @@
 
 use super::{Calls, Membership, Mix, Profile, Ticking};
 use crate::dice::Dice;
-use crate::host::Settings;
-use crate::node::Embedding;
+use crate::kind::Embedding;
+use crate::settings::Settings;
 
 impl Profile {
     /// Returns profiles of clusters with nodes of both almadia and raft-rs, and of clusters that

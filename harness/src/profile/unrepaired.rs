@@ -6,7 +6,7 @@
 //! because `simulation.rs` does that.
 
 use super::Profile;
-use crate::host::Settings;
+use crate::settings::Settings;
 
 impl Profile {
     /// Returns profiles for the phase with cut links at the end of a run. They cover combinations

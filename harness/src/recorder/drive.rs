@@ -4,34 +4,17 @@
 //! that failed, and a hash of the data that all callbacks received.
 
 use std::collections::BTreeMap;
-use std::hash::{Hash, Hasher};
 
 use almadia::{
     Committed, ConfState, Duties, Entry, LogId, LogIndex, LogWrite, Message, ReadState, Snapshot,
     Storage, StorageError, TransferOutcome,
 };
 
+use super::answer::{Answer, Question, Reply};
 use super::coding::coded_struct;
-use super::earlier::EarlierTally;
-use super::outcome::{hash_entries, hash_messages, hash_snapshot};
-use super::tape::Tape;
-use super::witness::{Answer, Question, Reply, Script, Witness};
-use crate::digest::Digest;
-
-/// A summary of all callbacks during one call of `drive`: counts and a hash.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Tally {
-    /// The number of callbacks.
-    pub(super) duties: u64,
-    /// The number of sent messages.
-    pub(super) messages: usize,
-    /// The number of written entries.
-    pub(super) entries: usize,
-    /// The number of applied entries.
-    pub(super) committed_entries: usize,
-    /// A hash of the data that the callbacks received.
-    pub(super) digest: u64,
-}
+use super::tally::{Duty, EarlierTally, Tally};
+use super::witness::tape::Tape;
+use super::witness::{Script, Witness};
 
 coded_struct!(Tally {
     duties,
@@ -40,76 +23,6 @@ coded_struct!(Tally {
     committed_entries,
     digest,
 });
-
-/// One callback with its arguments.
-#[derive(Debug)]
-pub(super) enum Duty<'a> {
-    Send(&'a [Message]),
-    Persist(&'a LogWrite<'a>),
-    Restore(&'a Snapshot),
-    Apply(&'a Committed<'a>, Option<&'a ConfState>),
-    AnswerRead(&'a ReadState),
-    CreateSnapshot(&'a Snapshot),
-    EndTransfer(&'a TransferOutcome),
-    KeepLogFrom(LogIndex),
-}
-
-impl Hash for Duty<'_> {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        std::mem::discriminant(self).hash(state);
-        match self {
-            Self::Send(messages) => hash_messages(messages, state),
-            Self::Persist(write) => {
-                let LogWrite {
-                    snapshot,
-                    entries,
-                    hard_state,
-                    must_sync,
-                } = write;
-                if let Some(snapshot) = snapshot {
-                    hash_snapshot(snapshot, state);
-                }
-                hash_entries(entries, state);
-                (hard_state, must_sync).hash(state);
-            }
-            Self::Restore(snapshot) | Self::CreateSnapshot(snapshot) => {
-                hash_snapshot(snapshot, state);
-            }
-            Self::Apply(committed, membership) => {
-                committed.entries().for_each(|entry| entry.id.hash(state));
-                membership.hash(state);
-            }
-            Self::AnswerRead(read) => read.hash(state),
-            Self::EndTransfer(outcome) => outcome.hash(state),
-            Self::KeepLogFrom(index) => index.hash(state),
-        }
-    }
-}
-
-impl Tally {
-    pub(super) const EMPTY: Self = Self {
-        duties: 0,
-        messages: 0,
-        entries: 0,
-        committed_entries: 0,
-        digest: Digest::EMPTY,
-    };
-
-    pub(super) fn add(&mut self, duty: &Duty<'_>) {
-        self.duties += 1;
-        self.digest = Digest::fold(self.digest, duty);
-        match duty {
-            Duty::Send(messages) => self.messages += messages.len(),
-            Duty::Persist(write) => self.entries += write.entries.iter().flatten().count(),
-            Duty::Apply(committed, _) => self.committed_entries += committed.entries().count(),
-            Duty::Restore(_)
-            | Duty::AnswerRead(_)
-            | Duty::CreateSnapshot(_)
-            | Duty::EndTransfer(_)
-            | Duty::KeepLogFrom(_) => {}
-        }
-    }
-}
 
 /// Forwards each callback to the user's implementation. Passes on the user's own log store, not the
 /// [`Witness`] that contains it in a recorded node. Also records a summary of all callbacks, and

@@ -7,14 +7,14 @@
 //! remain divergences. Must use only the public API of a node.
 
 use std::fmt;
-use std::mem::{swap, take};
+use std::mem::swap;
 
-use almadia::{Body, Halted, HardState, LogWrite, Message, RawNode, Ready, RoleKind, Storage};
+use almadia::{Halted, RawNode, Ready, RoleKind, Storage};
 
 use super::call::{Input, Visitor};
-use super::drive::{Duty, Tally};
 use super::lenient;
 use super::outcome::{Outcome, Output, ReadyOutline, outline};
+use super::tally::move_vote_requests;
 
 /// The last format whose nodes followed the earlier rules.
 pub(super) const LAST_VERSION: u32 = 5;
@@ -85,16 +85,6 @@ impl EarlierRules {
     }
 }
 
-fn move_vote_requests(from: &mut Vec<Message>, to: &mut Vec<Message>) {
-    for message in take(from) {
-        if matches!(message.body, Body::RequestVote(_)) {
-            to.push(message);
-        } else {
-            from.push(message);
-        }
-    }
-}
-
 /// Moves the work of `first` to the beginning of `second`, whose acknowledgement covers both.
 fn join(first: &mut Ready, mut second: Box<Ready>) -> Box<Ready> {
     fn prepend<T>(first: &mut Vec<T>, second: &mut Vec<T>) {
@@ -139,68 +129,5 @@ impl Output for Translated {
 impl fmt::Debug for Translated {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.result.fmt(f)
-    }
-}
-
-/// The summary that the callbacks of one call of `drive` would have had under the earlier rules.
-pub(super) struct EarlierTally {
-    tally: Tally,
-    /// The last messages. They are not counted yet, because vote requests may join them.
-    messages: Vec<Message>,
-    /// An fsync of only a hard state, which follows `messages`.
-    vote: Option<HardState>,
-    last_written: Option<HardState>,
-}
-
-impl EarlierTally {
-    pub(super) const EMPTY: Self = Self {
-        tally: Tally::EMPTY,
-        messages: Vec::new(),
-        vote: None,
-        last_written: None,
-    };
-
-    pub(super) fn add(&mut self, duty: &Duty<'_>) {
-        if let Duty::Send(messages) = duty {
-            let mut messages = messages.to_vec();
-            if self.vote.is_some() {
-                move_vote_requests(&mut messages, &mut self.messages);
-            }
-            self.flush();
-            self.messages = messages;
-            return;
-        }
-        if let Duty::Persist(write) = duty {
-            let is_repeated = self.last_written == write.hard_state;
-            self.last_written = write.hard_state;
-            let syncs_hard_state =
-                write.must_sync && write.snapshot.is_none() && write.entries.is_empty();
-            if syncs_hard_state && self.vote.is_none() {
-                // Only Deviation D12 repeats a hard state.
-                self.vote = write.hard_state.filter(|_| !is_repeated);
-                return;
-            }
-        }
-        self.flush();
-        self.tally.add(duty);
-    }
-
-    fn flush(&mut self) {
-        if !self.messages.is_empty() {
-            self.tally.add(&Duty::Send(&take(&mut self.messages)));
-        }
-        if self.vote.is_some() {
-            self.tally.add(&Duty::Persist(&LogWrite {
-                snapshot: None,
-                entries: &mut [],
-                hard_state: self.vote.take(),
-                must_sync: true,
-            }));
-        }
-    }
-
-    pub(super) fn end(mut self) -> Tally {
-        self.flush();
-        self.tally
     }
 }

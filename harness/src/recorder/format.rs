@@ -18,11 +18,11 @@ use std::io::{self, Read};
 use almadia::Config;
 use thiserror::Error;
 
+use super::answer::Answer;
 use super::call::Input;
 use super::coding::{Coded, Malformed, Reader, Writer, coded_enum, decode_settings};
-use super::lenient::LenientSettings;
+use super::lenient_settings::LenientSettings;
 use super::outcome::Outcome;
-use super::witness::Answer;
 
 const MAGIC: [u8; 8] = *b"almadiaR";
 /// The format version of new recordings. Increase it with every change of an item, and continue to

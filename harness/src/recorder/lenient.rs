@@ -10,50 +10,15 @@
 //! `earlier.rs` translates the further differences of the formats 1 to 5.
 
 use almadia::{
-    Applied, ChangeError, ConfState, Config, ConfigBuilder, ConfigError, LogId, MemberChange,
-    Membership, MembershipChange, RawNode, StartError, StepError, Storage,
+    ChangeError, ConfState, Config, LogId, MemberChange, Membership, MembershipChange, RawNode,
+    StartError, StepError, Storage,
 };
 
+use super::answer::{Answer, Question, Reply};
 use super::call::{Input, Visitor};
 use super::format::{Action, Step};
+use super::lenient_settings::LenientSettings;
 use super::outcome::Outcome;
-use super::witness::{Answer, Question, Reply};
-
-/// The last format whose nodes were lenient.
-pub(super) const LAST_VERSION: u32 = 8;
-
-/// Cancels the factor by which a node multiplies its seed.
-const INVERSE_SEED_FACTOR: u64 = 0xf1de_83e1_9937_733d;
-
-/// The recorded settings of a lenient node.
-#[derive(Clone, Debug)]
-pub(super) struct LenientSettings {
-    builder: ConfigBuilder,
-    applied: LogId,
-    /// Whether `ready` stopped a node whose state machine was behind the start of its log.
-    halts_behind_log: bool,
-}
-
-impl LenientSettings {
-    pub(super) fn new(
-        builder: ConfigBuilder,
-        applied: LogId,
-        halts_behind_log: bool,
-    ) -> Result<Self, ConfigError> {
-        let seed = builder.clone().build()?.seed();
-        let builder = builder.seed(seed.wrapping_mul(INVERSE_SEED_FACTOR));
-        Ok(Self {
-            builder: builder.reads_wait_for_apply(false),
-            applied,
-            halts_behind_log,
-        })
-    }
-
-    pub(super) fn config(&self, applied: LogId, members: ConfState) -> Result<Config, ConfigError> {
-        let applied = Applied::from_parts_unchecked(applied, members);
-        self.builder.clone().applied(applied).build()
-    }
-}
 
 /// Returns the settings of a start, and the recorded answer for the position before its log, if
 /// `ready` would have continued from there.

@@ -9,16 +9,18 @@ use std::panic::{self, AssertUnwindSafe};
 use almadia::{AcknowledgeError, Entries, Entry, LogId, MemStorage, RawNode, Ready, Storage};
 use thiserror::Error;
 
+use super::answer::{Answer, KnownEntries, Question, Reply};
 use super::call::{Advance, Input, Visitor};
 use super::coding::Malformed;
 use super::drive;
 use super::earlier::{self, EarlierRules};
 use super::format::{Action, End, Recording, RecordingError, Step};
 use super::lenient;
+use super::lenient_settings::LAST_LENIENT_VERSION;
 use super::outcome::{Outcome, Output};
-use super::witness::{Answer, Asked, KnownEntries, Question, Reply, Script, Witness};
+use super::witness::{Asked, Script, Witness};
 use crate::digest::Digest;
-use crate::scenario::panic_text;
+use crate::panics::panic_text;
 
 /// A recording that is replayed step by step.
 pub struct Replay<S = MemStorage> {
@@ -294,7 +296,7 @@ impl<S: Storage + Clone> Replay<S> {
     }
 
     const fn is_lenient(&self) -> bool {
-        self.recording.version <= lenient::LAST_VERSION
+        self.recording.version <= LAST_LENIENT_VERSION
     }
 
     /// Returns the next step of the recording, with complete settings if it is a start.

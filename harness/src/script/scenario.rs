@@ -40,7 +40,8 @@ use self::words::View;
 use super::Commands;
 use super::parse::{BadDirective, Directive};
 use crate::cluster::{Cluster, Outcomes};
-use crate::host::{DiskMode, Settings};
+use crate::host::DiskMode;
+use crate::settings::Settings;
 
 /// The commands of a scenario, with the cluster that they control.
 #[derive(Debug, Default)]

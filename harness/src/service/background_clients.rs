@@ -2,8 +2,7 @@
 //! effects.
 //! Like the other clients, they have only a [`Console`].
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::panic::resume_unwind;
@@ -14,26 +13,12 @@ use almadia_host::host_engine::EffectHandler;
 use almadia_host::{EffectId, EffectRunner, Machine, Placeable, Watch, Work};
 use bytes::Bytes;
 
-use super::cluster::{Console, Either, Handle, Signal, either, name};
+use super::client_memory::BackgroundClients;
+use super::cluster::{Console, Either, Handle, Signal, either};
 use super::code::{PANIC, Sort, Wrapped, confirmation, encode, outbox_of};
 use super::history::{History, Point};
 use super::operator::{Operator, find_placed};
-use super::subscribers::Subscribers;
-use super::transactions::Database;
-
-/// The kind of the calls of background clients. They need not return.
-pub(crate) const BACKGROUND_CALL: &str = "resident";
-
-/// The background clients of one process.
-#[derive(Clone, Default)]
-pub(crate) struct BackgroundClients {
-    /// The last answer of each running watch.
-    pub(crate) watches: Rc<RefCell<BTreeMap<u64, Option<Point>>>>,
-    /// The groups with a runner. 0 stands for the placed ones.
-    runners: Rc<RefCell<BTreeSet<u64>>>,
-    pub(crate) subscribers: Subscribers,
-    pub(crate) database: Database,
-}
+use super::units::{BACKGROUND_CALL, name};
 
 /// A handler that often fails, and sometimes hangs or panics. The effect is the id of its command,
 /// and the command that removes it.

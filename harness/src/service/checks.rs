@@ -39,15 +39,10 @@ mod rest;
 mod restores;
 
 use self::backups::WriteOrder;
-use std::collections::{BTreeMap, BTreeSet};
 
-use almadia_host::{
-    BackupError, ChecksumReport, OpenError, PlacementError, RecoveryError, Verification, WriteError,
-};
-use bytes::Bytes;
+use almadia_host::WriteError;
 
 use self::calls::Calls;
-pub(crate) use self::calls::Split;
 use self::causes::Causes;
 use self::disasters::Disasters;
 pub(crate) use self::healing::{
@@ -59,16 +54,17 @@ use self::hosts::Hosts;
 use self::moves::Moves;
 pub(crate) use self::permanent_faults::shortfall;
 use self::recoveries::Recoveries;
-pub(crate) use self::refusals::Attempt;
 pub(crate) use self::replicas::{Replicas, running_replicas};
 pub(crate) use self::rest::{check_rest, find_unsettled};
 use self::restores::Restores;
-use super::cluster::{Cluster, Handle, SECOND, Signal};
+use super::cluster::{Cluster, Handle};
 use super::faults::Faults;
 use super::history::Point;
 use super::operator::Operator;
 use super::plan::MAX_MACHINES;
+use super::record::Record;
 use super::totals::Totals;
+use super::units::SECOND;
 
 /// Everything that the checks can read.
 #[derive(Clone, Copy)]
@@ -77,115 +73,6 @@ pub(crate) struct View<'v, 'a> {
     pub(crate) faults: &'v Faults,
     /// It shows which members and groups are wanted.
     pub(crate) operator: &'v Operator,
-}
-
-/// A call whose result shows a state of a group: its number, its machine and its group.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct CallId {
-    pub(crate) number: u64,
-    pub(crate) at: usize,
-    pub(crate) group: u64,
-}
-
-/// Something that has happened. A `usize` is a machine, and a `u64` is a group.
-pub(crate) enum Record {
-    /// An engine has returned its actions.
-    Polled(usize),
-    /// An engine has passed committed entries to a job.
-    Applying(usize, u64),
-    JobEnded,
-    Wiped,
-    /// A call of this kind has begun.
-    Called(&'static str, u64),
-    Began(CallId),
-    /// The host may shed this write.
-    Sheddable(CallId),
-    /// The flag is true if the command is new, but an earlier one had its key.
-    Wrote(CallId, Result<Bytes, WriteError>, bool),
-    Read(CallId, Point),
-    BackedUp(CallId, Point),
-    UnreadableBackup(String),
-    /// The states in a backup of the cluster.
-    ClusterBackedUp(BTreeMap<u64, Point>),
-    /// A backup of the cluster that calls itself complete lacks this group.
-    LeftOut(CallId),
-    BackupFailed(usize, BackupError),
-    /// The backup from this call has become a placed group.
-    Copied(CallId, u64),
-    Splitting(usize, Split),
-    /// A split has returned: the parent and the child, and the number of the command of the parent.
-    Split([u64; 2], u64),
-    /// The split into the group with this name has returned `SplitAborted`.
-    SplitAborted(String),
-    Verified(u64, Verification),
-    /// The result with the most differences among those of all groups of a host.
-    VerifiedAll(u64, Verification),
-    Compared(ChecksumReport),
-    Refused(Attempt, PlacementError),
-    /// A call gives a group a policy with this number of replicas.
-    SettingPolicy(u64, usize),
-    /// A call on the first machine removes the second one.
-    Removing([usize; 2]),
-    /// A group has more replicas in its policy than there are members. It has that policy from one
-    /// of these calls of `set_policy`.
-    TooFewMembers(BTreeSet<(u64, usize)>),
-    /// A machine does not know the outcome of its split. The number is that of the command for the
-    /// parent, which has this name.
-    SplitInDoubt(usize, u64, String),
-    /// A transaction or a split has returned that it has no effect, perhaps with the state that it
-    /// has read.
-    Declined(CallId, Option<Point>),
-    /// The name of a placed group has led to another id.
-    OtherGroup(String),
-    Closed(usize, u64),
-    Deleted(usize, Result<(), WriteError>),
-    /// The flag says whether a recovery explains the error.
-    Changed(usize, Result<(), WriteError>, bool),
-    /// A host has started, and its last process has had no kinds.
-    RanWithoutKinds(usize),
-    AddedGhost(Result<(), WriteError>),
-    /// The removal of a member has returned.
-    Drained(usize),
-    /// A host or a group cannot open, and the operator will try again.
-    CannotOpen(usize, OpenError),
-    /// The operator is about to empty a directory because of this message.
-    GivingUp(usize, String),
-    /// The operator is about to empty a directory, because the status allows this.
-    Replacing(usize),
-    /// A recovery of the cluster begins to ask the hosts, and no other one runs.
-    TakingInventory,
-    /// `HostBuilder::recover` has failed because of the answer of the host with this name, which
-    /// can be its own.
-    Answered(usize, String),
-    /// An attempt to recover the cluster without these machines begins. It concerns these groups,
-    /// or all.
-    Recovering(BTreeSet<usize>, Option<Vec<u64>>),
-    RecoveryFailed(usize, RecoveryError),
-    /// The recovery on a machine has ended. It has excluded these machines, and has kept these
-    /// groups, but not those wanted ones.
-    Recovered(usize, BTreeSet<usize>, BTreeSet<u64>, BTreeSet<u64>),
-    /// No attempt has changed anything.
-    NotRecovered,
-    RecoveringGroup(u64),
-    RecoveredGroup(usize, u64, Result<(), PlacementError>),
-    /// All hosts are lost, and a new cluster begins with these states. Only a placed group has a
-    /// name.
-    Restoring(Vec<(u64, Option<String>, Point)>),
-    /// The same for deleted groups of a running cluster.
-    RestoringPlaced(Vec<(u64, Option<String>, Point)>),
-    /// A further host continues the restore of the cluster.
-    ContinuingRestore(usize),
-    /// A restore has reported these groups, whose policies have these numbers of replicas.
-    Restored(Vec<(String, usize)>),
-    RestoreFailed(usize, BackupError),
-    /// A call has met the restore of the group with this name, and may have done this to it.
-    MetRestore(String, Option<&'static str>),
-}
-
-impl Record {
-    pub(crate) fn refusal(attempt: Attempt, error: PlacementError) -> Signal {
-        Signal::Record(Self::Refused(attempt, error))
-    }
 }
 
 #[derive(Default)]

@@ -12,11 +12,12 @@ use almadia_host::host_engine::{Key, KeyFormat, Settings};
 use bytes::Bytes;
 
 use self::retries::Retries;
-use super::checks::{Attempt, CallId, Record};
-use super::cluster::{Console, FIRST, MILLISECOND, SECOND, Signal, Time};
+use super::cluster::{Console, Signal};
 use super::code::{LIST_BYTES, Sort};
 use super::operator::{Operator, find_adopted, find_placed};
+use super::record::{Attempt, CallId, Record};
 use super::transactions;
+use super::units::{FIRST, MILLISECOND, SECOND, Time};
 use crate::Dice;
 
 /// The default of `keep_keys`, in milliseconds. No run takes this long, but its clocks jump
@@ -299,7 +300,7 @@ impl Clients {
                     handle.query(question).await
                 };
                 answer.map_or_else(
-                    |error| Record::refusal(Attempt::new("read", at, handle.name()), error),
+                    |error| Signal::refusal(Attempt::new("read", at, handle.name()), error),
                     found,
                 )
             });

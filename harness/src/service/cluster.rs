@@ -30,21 +30,19 @@ use std::time::{Duration, Instant};
 
 use almadia_host::host_engine::{ListedGroup, NetAction, NetEvent, WallClock};
 
-pub(crate) use self::console::{Application, Console, OfflineTask, Presence, Signal};
+pub(crate) use self::console::{Application, Call, Console, OfflineTask, Presence, Signal};
 pub(crate) use self::handle::{Either, Handle, PlacedHandle, backup_reader, either, wrapped};
-pub(crate) use self::jobs::Activity;
-use self::jobs::JobQueue;
 pub(crate) use self::machine::{ClusterConfig, Machine, SCRUB_RATE, SMALL_LOG_BYTES};
+pub(crate) use self::network::ProcessId;
 use self::network::{Direction, Network};
-pub(crate) use self::network::{FOREVER, MILLISECOND, ProcessId, SECOND, Time};
-pub(crate) use self::process::{Call, Running};
+use self::process::JobQueue;
+pub(crate) use self::process::{Activity, Running};
 use super::code::{Code, Disks, FASTEST_CLOCK, PlacedProgram, Program, Upgrade};
 use super::history::History;
 use super::totals::Totals;
+use super::units::{MILLISECOND, SECOND, Time, name};
 use crate::Dice;
 
-/// The id of the first group.
-pub(crate) const FIRST: u64 = 1;
 /// The limit of the timers with the same time that fire at once. With the default, a timer that
 /// stays due would take much time.
 pub(crate) const EQUAL_TIMERS: u64 = 100;
@@ -394,18 +392,15 @@ impl<'a> Cluster<'a> {
             .iter()
             .map(|it| it.injector.fingerprint.load(Relaxed));
         self.totals.fingerprint = (self.network.fingerprint + disks.sum::<u64>()) % (1 << 32);
-        let facts = self.history.lock();
-        (self.totals.timers, self.totals.links) = (facts.timers_fired, facts.links);
-        (self.totals.answers, self.totals.effects) = (facts.answers, facts.effects.len() as u64);
-        (self.totals.events, self.totals.ended_feeds) = (facts.events, facts.ended_feeds);
-        self.totals
+        self.totals_with_facts()
     }
-}
 
-/// Returns the name of the member on a machine.
-pub(crate) fn name(machine: usize) -> String {
-    match machine {
-        0..26 => char::from(b'a' + machine as u8).into(),
-        _ => format!("z{machine}"),
+    /// Returns the totals, with those that the programs and the clients have recorded.
+    pub(crate) fn totals_with_facts(&self) -> Totals {
+        let (mut totals, facts) = (self.totals, self.history.lock());
+        (totals.timers, totals.links) = (facts.timers_fired, facts.links);
+        (totals.answers, totals.effects) = (facts.answers, facts.effects.len() as u64);
+        (totals.events, totals.ended_feeds) = (facts.events, facts.ended_feeds);
+        totals
     }
 }

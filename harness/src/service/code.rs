@@ -34,8 +34,8 @@ pub(crate) use self::costly::{AnyCostly, CommitTimes, Costly, CostlyCommand, Ins
 pub(crate) use self::duties::Duties;
 pub(crate) use self::engine::{AnyEngine, EngineDisks};
 pub use self::engine::{Engine, Location};
-pub(crate) use self::factory::{COPY, KindCall, StateMachineFactory};
-pub(crate) use self::feed::{Change, KEPT_COMMANDS, UNRECORDED, changes_of};
+pub(crate) use self::factory::{COPY, StateMachineFactory};
+pub(crate) use self::feed::{KEPT_COMMANDS, UNRECORDED, changes_of};
 pub(crate) use self::injector::{Crashing, Defect, FailureMode, FaultInjector, Hook, PANIC};
 use self::ledger::{Declared, First, Ledger, Undeclared};
 pub(crate) use self::ledger::{

@@ -11,8 +11,9 @@ use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub(crate) use self::losses::{any_file, flip_bit, put_back};
-use super::cluster::{Cluster, ClusterConfig, FOREVER, SECOND, Time, name};
+use super::cluster::{Cluster, ClusterConfig};
 use super::code::{Defect, FailureMode, Hook, Sort};
+use super::units::{FOREVER, SECOND, Time, name};
 use crate::Dice;
 use crate::storage::{Place, SimDisk};
 

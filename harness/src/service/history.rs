@@ -13,14 +13,12 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use almadia_host::EffectId;
 use almadia_host::host_engine::{CheckKind, IsSame, NOTHING, REFUSED};
+use almadia_host::{Cursor, EffectId, GroupInfo};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::isolation::Transaction;
-use super::code::KindCall;
-use super::subscribers::Bookmark;
 
 /// The advice for the author of a state machine, which is shown if two hosts differ.
 pub(crate) const ADVICE: &str = "`apply` must depend only on the state and the command, and `snapshot` must contain the whole state. \
@@ -731,3 +729,23 @@ impl Order {
         self.lowest_floor(0).is_some()
     }
 }
+
+/// A call of a kind.
+pub(crate) struct KindCall {
+    pub(crate) machine: usize,
+    pub(crate) directory: u64,
+    pub(crate) group: GroupInfo,
+    pub(crate) is_removal: bool,
+}
+
+/// What a subscriber has stored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Bookmark {
+    pub(super) group: u64,
+    pub(super) cursor: Cursor,
+    /// The last event, or the state of the first query.
+    pub(super) last: Change,
+}
+
+/// The state after a command, and the number of the later events of this command.
+pub(crate) type Change = (Point, u64);

@@ -18,7 +18,7 @@ use std::fmt;
 pub use self::named::MIXES;
 use self::verdict::Verdict;
 use super::Totals;
-use super::cluster::{MILLISECOND, Time, name};
+use super::units::{MILLISECOND, Time, name};
 use crate::Dice;
 
 /// Each group has a replica on each host.

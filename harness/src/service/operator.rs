@@ -38,97 +38,17 @@ pub(crate) use self::host_queries::{Listing, compare_all};
 use self::knowledge::Placing;
 use self::members::Change;
 pub(crate) use self::placed::{CATALOG, find_adopted, find_placed};
-use self::procedures::Procedure;
+use self::recovery::Recovery;
+use self::restores::Restore;
 pub(crate) use self::rollout::Rollout;
-use super::checks::Record;
-use super::cluster::{Application, Console, FIRST, Handle, Signal, name};
+use super::cluster::{Application, Console, Handle, Signal};
 use super::code::Sort;
 use super::history::Point;
 use super::plan::Plan;
+use super::record::Record;
+use super::task::Task;
+use super::units::{FIRST, Time, name};
 use crate::Dice;
-
-/// Something that the operator does in a run, or a way in which it does other things.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Task {
-    CreateGroup,
-    CloseGroup,
-    DeleteGroup,
-    TransferLeader,
-    BackUp,
-    BackUpCluster,
-    Verify,
-    HandOver,
-    /// Adds a member whose host never runs.
-    AddGhost,
-    ChangeMembers,
-    ChangeRole,
-    /// Removes two members at once.
-    RemoveTwo,
-    /// Restarts a host, so that it gets other software.
-    Reinstall,
-    Create,
-    Split,
-    Copy,
-    Delete,
-    SetPolicy,
-    Pause,
-    Adopt,
-    Move,
-    RequestLeader,
-    Inspect,
-    ReplaceDirectories,
-    /// Drops a call before it has returned.
-    Interrupt,
-    RecoverWithoutNeed,
-    /// Makes a call again that has succeeded.
-    Repeat,
-    /// Does not wait for some groups to open.
-    GiveUpOpenings,
-    /// Goes back to the old software while the manual allows this.
-    Rollback,
-    /// Calls `Placement::recover` when a host reports `Problem::MajorityLost`.
-    RecoverGroup,
-
-    /// Lets the excluded hosts run with their old directories for some time after a recovery.
-    KeepOldHosts,
-}
-
-impl Task {
-    /// Each task with its chance in each step of a fault phase, in thousandths.
-    pub(crate) const ALL: [(Self, u64); 31] = [
-        (Self::CreateGroup, 10),
-        (Self::CloseGroup, 10),
-        (Self::DeleteGroup, 5),
-        (Self::TransferLeader, 6),
-        (Self::BackUp, 25),
-        (Self::BackUpCluster, 15),
-        (Self::Verify, 50),
-        (Self::HandOver, 2),
-        (Self::AddGhost, 3),
-        (Self::ChangeMembers, 70),
-        (Self::ChangeRole, 20),
-        (Self::RemoveTwo, 15),
-        (Self::Reinstall, 60),
-        (Self::Create, 12),
-        (Self::Split, 18),
-        (Self::Copy, 7),
-        (Self::Delete, 6),
-        (Self::SetPolicy, 18),
-        (Self::Pause, 3),
-        (Self::Adopt, 20),
-        (Self::Move, 34),
-        (Self::RequestLeader, 6),
-        (Self::Inspect, 8),
-        (Self::ReplaceDirectories, 10),
-        (Self::Interrupt, 15),
-        (Self::RecoverWithoutNeed, 3),
-        (Self::Repeat, 0),
-        (Self::GiveUpOpenings, 0),
-        (Self::Rollback, 0),
-        (Self::RecoverGroup, 0),
-        (Self::KeepOldHosts, 0),
-    ];
-}
 
 pub(crate) struct Operator {
     dice: Dice,
@@ -185,6 +105,16 @@ pub(crate) fn has_outside_cause(error: &str) -> bool {
 }
 
 impl Operator {
+    /// Returns the signal with which the operator reacts to a result.
+    pub(crate) fn then(react: impl FnOnce(&mut Self, &mut Console<'_, '_>) + 'static) -> Signal {
+        Signal::Then(Box::new(|operator, console| {
+            react(
+                operator.downcast_mut().expect("it is the operator"),
+                console,
+            );
+        }))
+    }
+
     pub(crate) fn new(mut dice: Dice, plan: &Plan) -> Self {
         Self {
             rollout: Rollout::draw(&mut dice, plan),
@@ -500,7 +430,7 @@ impl Operator {
         console.record(Record::GivingUp(at, reason));
         let directory = console.directory(at);
         // The checks first have to see the directory.
-        console.signal(Signal::then(move |_, console| {
+        console.signal(Operator::then(move |_, console| {
             if console.directory(at) == directory {
                 console.totals().damaged += 1;
                 console.totals().replaced += 1;
@@ -514,10 +444,25 @@ impl Operator {
         if let Some(host) = console.handle(at, FIRST).cloned() {
             console.call(at, ("hand over", 0), async move {
                 host.hand_over().await;
-                Signal::then(move |_, console| {
+                Operator::then(move |_, console| {
                     console.shut_down(at);
                 })
             });
         }
     }
+}
+
+enum Procedure {
+    /// "A majority of the nodes is permanently lost."
+    Recovery(Box<Recovery>),
+    /// A recovery has excluded these machines with these directories. They get empty ones at this
+    /// time, unless they ask earlier.
+    Recovered(BTreeMap<usize, u64>, Time),
+    RestoreCluster(Box<Restore>),
+    /// "You want a new cluster with the data of a backup", on this machine. These further groups
+    /// still have to be restored, or only opened if a failed attempt has stored their backup.
+    Restore(usize, BTreeMap<u64, (Option<Vec<u8>>, Sort)>),
+    /// "Replace a lost directory", for this number of further hosts. The cluster has looked
+    /// complete since this time.
+    Replacement(usize, Option<Time>),
 }

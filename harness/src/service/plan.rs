@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::cluster::{ClusterConfig, SECOND};
+use super::cluster::ClusterConfig;
 use super::code::{Sort, Upgrade};
 use super::faults::Fault;
-use super::operator::Task;
 use super::pairs::Aim;
+use super::task::Task;
+use super::units::SECOND;
 use crate::Dice;
 
 /// The largest number of machines in a random run.

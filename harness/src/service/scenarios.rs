@@ -48,9 +48,10 @@ mod voters;
 mod watches_and_effects;
 
 use self::load::repairs;
-use super::cluster::{SECOND, SMALL_LOG_BYTES};
+use super::cluster::SMALL_LOG_BYTES;
 use super::code::{Code, Sort, Upgrade};
 use super::plan::Plan;
+use super::units::SECOND;
 use super::world::World;
 use super::{Totals, run};
 use crate::Dice;

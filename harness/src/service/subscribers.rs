@@ -4,37 +4,19 @@
 //! They store their cursors under the name of the group, outside of the hosts. So a cursor also
 //! meets other hosts, restored clusters, and later groups with the same name.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
-use std::rc::Rc;
 use std::task::Poll;
 
 use almadia_host::{Cursor, Feed, FeedError, Machine, Placeable, PlacementError, Subscription};
 
-use super::background_clients::BACKGROUND_CALL;
-use super::cluster::{Console, Signal, either, name};
-use super::code::{Change, KEPT_COMMANDS, PANIC, UNRECORDED, changes_of};
-use super::history::{Facts, History, Point};
+use super::client_memory::Subscribers;
+use super::cluster::{Console, Signal, either};
+use super::code::{KEPT_COMMANDS, PANIC, UNRECORDED, changes_of};
+use super::history::{Bookmark, Change, Facts, History, Point};
 use super::operator::{Operator, find_placed};
-
-/// What a subscriber has stored.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Bookmark {
-    group: u64,
-    cursor: Cursor,
-    /// The last event, or the state of the first query.
-    last: Change,
-}
-
-/// The filter of a subscriber, and the number of the commands that it has passed.
-type Progress = (u64, Option<u64>);
-
-/// The running subscribers of one process, by their groups.
-#[derive(Clone, Default)]
-pub(crate) struct Subscribers(Rc<RefCell<BTreeMap<u64, Progress>>>);
+use super::units::{BACKGROUND_CALL, name};
 
 struct Subscriber {
     all: Subscribers,

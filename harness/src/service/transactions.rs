@@ -4,36 +4,21 @@
 //! key, so each process locks the group for one term, as the manual demands. The history checks
 //! that no other transaction comes in between.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::collections::BTreeMap;
 
-use almadia_host::{CallError, Fence, WriteError};
+use almadia_host::{CallError, WriteError};
 
-use super::background_clients::BACKGROUND_CALL;
-use super::checks::{CallId, Record};
-use super::cluster::{Console, FIRST, MILLISECOND, Signal, Time};
+use super::client_memory::Database;
+use super::cluster::{Console, Signal};
 use super::code::{Request, Sort};
-use super::history::{Point, Transaction};
+use super::history::Transaction;
 use super::operator::{Operator, find_placed};
+use super::record::{CallId, Record};
+use super::units::{BACKGROUND_CALL, FIRST, MILLISECOND, Time};
 use crate::Dice;
 
 /// The kind of the reads that need the replica on their own host.
 pub(crate) const LOCAL_READ: &str = "local read";
-
-/// The memory of the program in one process.
-#[derive(Clone, Default)]
-pub(crate) struct Database(Rc<RefCell<Memory>>);
-
-#[derive(Default)]
-struct Memory {
-    /// The term of each group that the events have called led. `None` until the program listens.
-    led: Option<BTreeMap<u64, u64>>,
-    /// The locked groups with their terms.
-    locks: BTreeSet<(u64, u64)>,
-    /// The transactions that have not written yet.
-    evaluated: Vec<(u64, Point, Fence)>,
-}
 
 impl Database {
     fn on(console: &Console<'_, '_>, at: usize) -> Option<Self> {
@@ -151,7 +136,7 @@ pub(crate) fn execute(
             Ok(handle) => handle.execute(request).await,
             Err(refusal) => return refusal,
         };
-        Signal::then(move |_, console| {
+        Operator::then(move |_, console| {
             let record = match result {
                 Ok(response) if response.is_accepted => {
                     console.totals().transactions += 1;
@@ -206,7 +191,7 @@ pub(crate) fn read_local(
             Err(refusal) => return refusal,
         };
         point.map_or(Signal::Nothing, |point| {
-            Signal::then(move |_, console| {
+            Operator::then(move |_, console| {
                 console.totals().local_reads += 1;
                 console.record(Record::Read(call, point));
             })
@@ -293,7 +278,7 @@ pub(crate) fn commit(
         if !result.as_ref().is_err_and(WriteError::may_be_applied) {
             database.0.borrow_mut().locks.remove(&(group, fence.term()));
         }
-        Signal::then(move |_, console| {
+        Operator::then(move |_, console| {
             console.totals().fenced_writes += u64::from(result.is_ok());
             console.totals().fenced_refusals += u64::from(result == Err(WriteError::Fenced));
             if result == Err(WriteError::Fenced) {

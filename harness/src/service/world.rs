@@ -15,6 +15,7 @@ mod network_paths;
 mod offline_tasks;
 mod overlaps;
 mod permanent_faults;
+mod phases;
 mod random;
 mod readiness;
 mod returning_hosts;
@@ -23,21 +24,23 @@ use almadia_host::Verification;
 
 pub(crate) use self::collisions::collide;
 pub(crate) use self::disasters::{begin_restore, stick_timers};
-pub(crate) use self::late_hosts::delay;
 pub(crate) use self::name_reuse::split_off;
 pub(crate) use self::offline_tasks::{Tool, recover, restore};
+pub(crate) use self::phases::delay;
 pub(crate) use self::random::run;
 pub(crate) use self::returning_hosts::{check_set_aside, cut_off};
 use super::background_clients;
-use super::checks::{self, Checks, Record, View};
+use super::checks::{self, Checks, View};
 use super::clients::Clients;
-use super::cluster::{Cluster, Console, MILLISECOND, SECOND, Signal, Time};
+use super::cluster::{Cluster, Console, Signal};
 use super::code::Code;
 use super::faults::Faults;
 use super::operator::Operator;
 use super::pairs::Pairs;
 use super::plan::Plan;
+use super::record::Record;
 use super::totals::Totals;
+use super::units::{MILLISECOND, SECOND, Time};
 use crate::Dice;
 
 /// The time within which everything has to heal.
@@ -88,12 +91,8 @@ impl<'a> World<'a> {
     }
 
     pub(crate) fn totals(&self) -> Totals {
-        let mut totals = self.cluster.totals;
+        let mut totals = self.cluster.totals_with_facts();
         totals.add(self.checks.totals);
-        let facts = self.cluster.history.lock();
-        (totals.answers, totals.effects) = (facts.answers, facts.effects.len() as u64);
-        (totals.events, totals.ended_feeds) = (facts.events, facts.ended_feeds);
-        totals.links = facts.links;
         totals
     }
 

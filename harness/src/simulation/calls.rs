@@ -8,7 +8,7 @@ use almadia::{Bytes, Purpose, RoleKind, Window};
 use super::Simulation;
 use crate::action::Request;
 use crate::embedder::Embedder;
-use crate::node::{Embedding, Kind};
+use crate::kind::{Embedding, Kind};
 
 impl<E: Embedder> Simulation<'_, E> {
     /// Makes the calls of one step.

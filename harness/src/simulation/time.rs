@@ -8,8 +8,8 @@ use super::Simulation;
 use crate::action::MachineAction;
 use crate::dice::Dice;
 use crate::embedder::Embedder;
-use crate::host::Settings;
 use crate::profile::{Profile, Ticking};
+use crate::settings::Settings;
 
 /// The times at which the nodes tick.
 pub(super) struct Time {

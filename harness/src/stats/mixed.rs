@@ -5,7 +5,7 @@
 use std::fmt;
 use std::ops::AddAssign;
 
-use crate::node::Kind;
+use crate::kind::Kind;
 
 /// The number of events, counted separately for almadia and raft-rs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,11 +6,11 @@
 use super::Subject;
 use super::clause::Clause;
 use super::failure::{Mismatch, Report};
+use super::finding::{Finding, without_panic};
 use super::model::Action;
 use super::node;
 use super::place::Place;
 use super::plan::Step;
-use super::sequence::{Finding, without_panic};
 use super::session::{Session, during, no_place};
 use crate::dice::Dice;
 

@@ -12,8 +12,8 @@ use almadia::{
 };
 
 use super::failure::{Mismatch, Report};
+use super::finding::{Finding, without_panic};
 use super::model::Action;
-use super::sequence::{Finding, without_panic};
 use super::session::{Session, carry_out};
 use super::{Subject, Write, node, plan};
 use crate::dice::Dice;

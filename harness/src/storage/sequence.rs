@@ -3,51 +3,19 @@
 //! Owns the execution and the shortening of sequences. Must not depend on the effect of a crash. In
 //! tests with crashes, `crashes.rs` simulates and checks the crashes after every step.
 
-use std::panic::{self, AssertUnwindSafe};
-
-use super::clause::Clause;
-use super::failure::{Failure, Mismatch, Report};
+use super::failure::{Failure, Report};
+use super::finding::{Finding, without_panic};
 use super::model::Action;
 use super::plan::{self, Step};
 use super::session::Session;
 use super::{Subject, crashes};
 use crate::dice::Dice;
-use crate::scenario::panic_text;
 
 /// The name of the test case for random sequences without crashes.
 pub(super) const RANDOM: &str = "random_sequence";
 
 /// The maximum number of attempts to remove steps from a failing sequence.
 const SHRINKING: u32 = 400;
-
-/// A violation of the contract, with the test case that found it and the steps that led to it.
-#[derive(Debug)]
-pub(super) struct Finding {
-    pub(super) case: &'static str,
-    pub(super) mismatch: Mismatch,
-    pub(super) steps: Vec<String>,
-}
-
-impl Finding {
-    pub(super) fn new(case: &'static str, mismatch: Mismatch, steps: &[String]) -> Self {
-        Self {
-            case,
-            mismatch,
-            steps: steps.to_vec(),
-        }
-    }
-
-    pub(super) fn into_failure(self, seed: Option<u64>) -> Failure {
-        Failure {
-            case: self.case,
-            clause: self.mismatch.clause,
-            expected: self.mismatch.expected,
-            found: self.mismatch.found,
-            seed,
-            steps: self.steps,
-        }
-    }
-}
 
 /// Whether crashes are simulated after each step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,12 +124,4 @@ fn perform<S: Subject>(
         crashes::check(session, action, &mut dice)?;
     }
     Ok(())
-}
-
-/// Converts a panic of the store into a violation.
-pub(super) fn without_panic<T>(call: impl FnOnce() -> Result<T, Mismatch>) -> Result<T, Mismatch> {
-    panic::catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|payload| {
-        let found = format!("a panic: {}", panic_text(payload.as_ref()));
-        Err(Mismatch::new(Clause::NoPanic, "no panic", found))
-    })
 }

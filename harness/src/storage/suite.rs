@@ -3,7 +3,8 @@
 //! Owns the number and the order of tests. Must not depend on the checks.
 
 use super::failure::{Failure, Failures, Report};
-use super::sequence::{self, Crashing, Finding};
+use super::finding::Finding;
+use super::sequence::{self, Crashing};
 use super::{Subject, errors, functional};
 
 /// The settings of the tests for log stores. The methods run the tests.

@@ -2,10 +2,10 @@
 //!
 //! Owns the sizes.
 
-use almadia_workloads::almadia_side::Almadia;
-use almadia_workloads::cluster::Cluster;
-use almadia_workloads::library::{Library, Settings};
-use almadia_workloads::raft_rs_side::RaftRs;
+use almadia_benches::almadia_side::Almadia;
+use almadia_benches::cluster::Cluster;
+use almadia_benches::library::{Library, Settings};
+use almadia_benches::raft_rs_side::RaftRs;
 use criterion::{Criterion, Throughput};
 
 /// So many proposals at once, until all nodes have committed them.

@@ -6,10 +6,10 @@
 use std::hint::black_box;
 
 use almadia::Message;
+use almadia_benches::library::Library;
+use almadia_benches::raft_rs_side::RaftRs;
+use almadia_benches::workloads::append_of;
 use almadia_proto::{Decode, Encode};
-use almadia_workloads::library::Library;
-use almadia_workloads::raft_rs_side::RaftRs;
-use almadia_workloads::workloads::append_of;
 use criterion::Criterion;
 use protobuf::Message as _;
 use raft::eraftpb;

@@ -8,10 +8,10 @@ use std::hint::black_box;
 
 use almadia::layers::LogLayer;
 use almadia::{Bytes, ConfState, Entries, Entry, LogId, LogIndex, Snapshot, Term};
-use almadia_workloads::almadia_side::{Almadia, ids};
-use almadia_workloads::library::Library;
-use almadia_workloads::raft_rs_side::RaftRs;
-use almadia_workloads::{silent, workloads};
+use almadia_benches::almadia_side::{Almadia, ids};
+use almadia_benches::library::Library;
+use almadia_benches::raft_rs_side::RaftRs;
+use almadia_benches::{silent, workloads};
 use criterion::{Bencher, Criterion, Throughput};
 use raft::storage::MemStorage as RaftRsStorage;
 use raft::{RaftLog, eraftpb};

@@ -6,7 +6,7 @@ use std::hint::black_box;
 
 use almadia::LogIndex;
 use almadia::layers::{InflightLayer, ProgressLayer};
-use almadia_workloads::MAX_INFLIGHT;
+use almadia_benches::MAX_INFLIGHT;
 use criterion::Criterion;
 use raft::{Inflights, Progress};
 

@@ -6,11 +6,11 @@
 use std::hint::black_box;
 
 use almadia::{AppendEntriesResponse, Body, Heartbeat, LogIndex, Message, Term, Token};
-use almadia_workloads::almadia_side::{Almadia, ids};
-use almadia_workloads::cluster::Cluster;
-use almadia_workloads::library::{Library, Settings};
-use almadia_workloads::raft_rs_side::RaftRs;
-use almadia_workloads::{command, workloads};
+use almadia_benches::almadia_side::{Almadia, ids};
+use almadia_benches::cluster::Cluster;
+use almadia_benches::library::{Library, Settings};
+use almadia_benches::raft_rs_side::RaftRs;
+use almadia_benches::{command, workloads};
 use criterion::Criterion;
 
 use crate::rounds::measure;

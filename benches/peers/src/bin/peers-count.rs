@@ -8,10 +8,10 @@ use std::hint::black_box;
 use std::process::ExitCode;
 
 use almadia::{Message, Term};
+use almadia_benches::almadia_side::{Almadia, Driven};
+use almadia_benches::library::{Library, Settings};
+use almadia_benches::{KEPT, cluster, command, workloads};
 use almadia_proto::{Decode, Encode};
-use almadia_workloads::almadia_side::{Almadia, Driven};
-use almadia_workloads::library::{Library, Settings};
-use almadia_workloads::{KEPT, cluster, command, workloads};
 
 /// How far the follower is behind that catches up.
 const BEHIND: u64 = 1024;

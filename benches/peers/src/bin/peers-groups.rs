@@ -8,12 +8,12 @@
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-use almadia_workloads::almadia_side::Almadia;
-use almadia_workloads::groups::{
+use almadia_benches::almadia_side::Almadia;
+use almadia_benches::groups::{
     Clock, Cost, ELECTION, EachTick, HEARTBEAT, Host, NODES, ONE_IN, Wheel,
 };
-use almadia_workloads::library::Library;
-use almadia_workloads::raft_rs_side::RaftRs;
+use almadia_benches::library::Library;
+use almadia_benches::raft_rs_side::RaftRs;
 
 /// Rounds that are measured: some heartbeat intervals.
 const ROUNDS: usize = 100;

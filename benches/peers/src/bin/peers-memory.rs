@@ -7,12 +7,12 @@ use std::hint::black_box;
 
 use allocation_counter::measure;
 use almadia::{AppendEntriesResponse, Body, LogIndex, Message, Term, VoteResponse};
-use almadia_workloads::almadia_side::{Almadia, ids};
-use almadia_workloads::command;
-use almadia_workloads::groups::Host;
-use almadia_workloads::library::{Library, Settings};
-use almadia_workloads::raft_rs_side::RaftRs;
-use almadia_workloads::rounds::Table;
+use almadia_benches::almadia_side::{Almadia, ids};
+use almadia_benches::command;
+use almadia_benches::groups::Host;
+use almadia_benches::library::{Library, Settings};
+use almadia_benches::raft_rs_side::RaftRs;
+use almadia_benches::rounds::Table;
 
 fn main() {
     let names: Vec<String> = std::env::args().skip(1).collect();

@@ -5,11 +5,11 @@
 
 use std::time::Instant;
 
+use almadia_benches::almadia_side::{Almadia, Driven};
+use almadia_benches::library::{Library, Settings};
+use almadia_benches::rounds::{Side, Table};
+use almadia_benches::workloads;
 use almadia_peers::{omnipaxos_cluster, openraft_cluster};
-use almadia_workloads::almadia_side::{Almadia, Driven};
-use almadia_workloads::library::{Library, Settings};
-use almadia_workloads::rounds::{Side, Table};
-use almadia_workloads::workloads;
 
 /// The bytes of a command.
 const BYTES: usize = 16;

@@ -3,8 +3,8 @@
 //! Prints a table, and a line `RATIO name value` for each workload: the peer's cost divided by
 //! ours. Names of workloads, or beginnings of them, may be given.
 
-use almadia_workloads::rounds::Table;
-use almadia_workloads::workloads;
+use almadia_benches::rounds::Table;
+use almadia_benches::workloads;
 
 fn main() {
     let names: Vec<String> = std::env::args()

@@ -13,8 +13,9 @@ use super::Host;
 use super::timeout::{race, within};
 use crate::flow::{Deadline, OnOverload};
 use crate::host_engine::event::CallerRequest;
+use crate::jobs::reply;
 use crate::log::GroupId;
-use crate::machine::Backup;
+use crate::machine::{Backup, has_newer_formats};
 use crate::membership::HostId;
 use crate::placement::{
     AnswerSender, Description, Order, OrderSender, PlacementError, PlacementReport,
@@ -335,11 +336,25 @@ impl Client {
         Ok(())
     }
 
+    /// Returns the result of a function that reads a backup in a job.
+    pub(super) async fn run_job<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> PlacementResult<T> {
+        self.ask(|caller| PlacementRequest::Run(Box::new(|| reply(caller, read()))))
+            .await
+    }
+
     /// Before a restore, refuses a backup that 0.1.4 cannot read, unless the upgrade is finalized
     /// within `VERSION_WAIT_TICKS`. A new cluster does this as soon as all its members run.
     pub(super) async fn check_formats(&self, name: &str, backup: Backup) -> PlacementResult<()> {
-        let request = |caller| PlacementRequest::FindNewerFormats(backup, caller);
-        if self.is_finalized().await? || !self.ask(request).await?? {
+        let search = || {
+            let found = backup()
+                .map_err(std::io::Error::other)
+                .and_then(has_newer_formats);
+            found.map_err(|it| PlacementError::Backup(it.to_string()))
+        };
+        if self.is_finalized().await? || !self.run_job(search).await?? {
             return Ok(());
         }
         let reason = "cannot be restored before the upgrade of this cluster is finalized, because 0.1.4 cannot read its backup. \

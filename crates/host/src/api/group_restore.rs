@@ -8,9 +8,7 @@ use super::placed::Placed;
 use super::placement::Placement;
 use crate::machine::{Backup, BackupHead, Machine};
 use crate::membership::FIRST_GROUP;
-use crate::placement::{
-    GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Policy, RestoreOrigin,
-};
+use crate::placement::{GroupOrder, Order, Placeable, PlacementError, Policy, RestoreOrigin};
 
 impl Placement {
     /// Creates a group from a backup of a [placed](Placed::backup) or [another](crate::Replicated::backup)
@@ -75,10 +73,9 @@ impl Placement {
     /// Returns whether a group with this name and this backup could repeat the timers and the
     /// effects of another one.
     async fn must_be_inert(&self, backup: Backup, name: &str) -> PlacementResult<bool> {
-        let head = self
-            .client
-            .ask(|caller| PlacementRequest::ReadHead(backup, caller));
-        let BackupHead { owner, label } = head.await?;
+        // The restore of a damaged backup reports the cause.
+        let read = || BackupHead::read(&mut backup().ok()?).ok();
+        let BackupHead { owner, label } = self.client.run_job(read).await?.unwrap_or_default();
         let is_unknown = owner.is_none() && label.name.is_none();
         if is_unknown || label.is_inert || label.name.is_some_and(|it| it != name) {
             return Ok(true);

@@ -15,7 +15,7 @@ use crate::files::AnyFiles;
 use crate::log::{Batch, GroupLog};
 use crate::machine::{
     Backup, FOREIGN_DATA, Machine, Owner, Replica, begin_with_state, is_stateless, is_write,
-    replace_log,
+    replace_log, while_opening,
 };
 use crate::membership::{ClusterId, FIRST_GROUP, HostId, Identity, Member, Plan};
 use crate::settings::Settings;
@@ -50,9 +50,7 @@ pub(crate) fn restore<M: Machine>(
     let mut directory = HostDirectory::open(files, settings)?;
     let plan = plan_new_cluster(settings, &mut directory, network)?;
     let mut replica = first_replica(machine, plan.cluster, &[]);
-    replica
-        .restore_backup(backup()?)
-        .map_err(OpenError::State)?;
+    while_opening(|| replica.restore_backup(backup()?).map_err(OpenError::State))?;
     // The members and the groups in the backup belong to the old cluster.
     replica.forget_cluster();
     begin_cluster(&mut directory, &mut replica, plan)?;

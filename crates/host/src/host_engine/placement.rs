@@ -170,10 +170,7 @@ impl Engine {
             PlacementRequest::Retire(id, asked, caller) => {
                 (parts.retirements).begin(id, asked, caller, catalog, hosts, &self.storage)
             }
-            PlacementRequest::ReadHead(backup, caller) => collector.read_head(backup, caller),
-            PlacementRequest::FindNewerFormats(backup, caller) => {
-                collector.find_newer_formats(backup, caller)
-            }
+            PlacementRequest::Run(work) => collector.run(work),
             PlacementRequest::Cancel(id) => parts.router.cancel(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
@@ -277,9 +274,8 @@ impl Engine {
                 parts.replies.cancel(from, id, &rpc_ids);
             }
             Relay::Status(rpc_id) => {
-                let request = (from, rpc_id, self.storage.log(id));
                 let others = (hosts, &self.transport, &parts.catalog);
-                collector.answer(request, reconciler, groups, others);
+                collector.answer((from, rpc_id), reconciler, groups, others);
             }
             Relay::Describe(rpc_id) => {
                 let others = (hosts, &self.transport, &parts.catalog);

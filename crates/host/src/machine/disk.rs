@@ -235,8 +235,8 @@ pub trait Machine: Send + Sync + 'static {
     }
 
     /// Prepares a state from a backup for another cluster or group, while it has no other replica
-    /// yet. A service drops the fields that earlier releases do not know, because the new cluster
-    /// may still contain such releases.
+    /// yet. A service drops the fields that need a finalized upgrade, because the new cluster
+    /// may not have one.
     #[doc(hidden)]
     fn leave_cluster(&mut self) {}
 

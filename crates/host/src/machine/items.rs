@@ -24,8 +24,8 @@ pub(crate) struct Items {
     contents: Option<BytesMut>,
 }
 
-/// Two hashes of the same data. Earlier releases know only the first one, which uses CRC-32. That
-/// is linear, so it is equal for all data that contains its own CRC-32.
+/// Two hashes of the same data. The first one uses CRC-32. That is linear, so it is
+/// equal for all data that contains its own CRC-32.
 pub(crate) type Hashes = [u64; 2];
 
 #[derive(Debug)]

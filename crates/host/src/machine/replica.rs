@@ -136,8 +136,7 @@ impl<M: Machine> Replica<M> {
         self.former_clusters = former_clusters.into();
     }
 
-    /// Checks the owner that stored data names. Data of the first release names none, and is
-    /// accepted.
+    /// Checks the owner that stored data names. Data without one is accepted.
     fn check_owner(&self, named: Option<Owner>) -> Result<(), ReplicaError> {
         let Some((own, Owner { cluster, group })) = self.owner.zip(named) else {
             return Ok(());

@@ -18,7 +18,7 @@ const LINEAGE: &[u8] = &[0; 4];
 /// apply from this entry on.
 ///
 /// In the first such entry, the [initial state](ServiceSchedule::first_state) follows the
-/// timestamp. Earlier releases ignore it, and the lineage.
+/// timestamp. It and the lineage are optional.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timestamp {
     /// The milliseconds since 1970.

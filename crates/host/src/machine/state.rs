@@ -4,7 +4,7 @@
 //! The format begins with [`MAGIC`] and five integers of 8 bytes, all little-endian: the version,
 //! the term and the index of the last applied entry, and the sizes of the two parts that follow.
 //! The first part contains the results of writes. The second part contains up to three JSON values
-//! in a row: the members, the groups, and [`Extras`]. Older releases ignore the third value.
+//! in a row: the members, the groups, and [`Extras`]. The third value can be missing.
 //!
 //! Only the position, which a state machine on a disk stores with each transaction, can have
 //! version 2 or 3. Version 2 lists no groups, and refers to [their file](super::group_file).
@@ -48,7 +48,7 @@ pub(crate) struct Owner {
     pub(crate) group: GroupId,
 }
 
-/// What a restore has to know about a placed group. Earlier releases write no name.
+/// What a restore has to know about a placed group. The name can be missing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct BackupLabel {
     pub(crate) name: Option<String>,
@@ -74,7 +74,7 @@ pub(crate) struct ReplicatedState {
     pub(super) label: BackupLabel,
 }
 
-/// The fields that the first release of the format lacks.
+/// The optional fields of snapshot format 1.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Extras {
     #[serde(default)]

@@ -323,7 +323,7 @@ pub(crate) enum GroupChange {
     SplitEnded(GroupId, bool),
     /// The group has its first state, and no longer needs the source of it.
     Began,
-    /// The group continues with only the data of this replica. Only earlier releases write this.
+    /// The group continues with only the data of this replica. Only stored logs contain this.
     Recover(ReplicaId),
     Delete,
     /// The recovery with this term has ended before the adoption of the group.

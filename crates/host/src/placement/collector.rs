@@ -11,7 +11,6 @@ use almadia::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
-use super::PlacementError;
 use super::copy::CatalogCopy;
 use super::reconciler::{Reconciler, ReplicaMetadata};
 use super::relay::{Outgoing, Relay, RelayOutbox, RpcId};
@@ -20,16 +19,14 @@ use super::request::{LocalParts, PlacedReplica};
 use super::sizes::{Measured, Sizes};
 use super::view::{CollectedStatus, ReplicaSummary};
 use crate::cluster::scatter_gather::ScatterGather;
-use crate::files::AnyFiles;
 use crate::group::{GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob, reply};
-use crate::log::{GroupId, GroupLog};
-use crate::machine::{Backup, BackupHead, has_newer_formats};
+use crate::log::GroupId;
 use crate::membership::{CATALOG, HostId, Liveness, ReplicaId};
 use crate::small::SortedMap;
 use crate::status::State;
 use crate::status::published::GroupStatus;
-use crate::storage::{LogExtent, Storage};
+use crate::storage::Storage;
 use crate::transport::Transport;
 
 /// A part of the answer of a host.
@@ -244,38 +241,25 @@ impl StatusCollector {
             }));
     }
 
-    /// Answers `Relay::Status` of the host `from`. For one group, describes its local replica, and
-    /// a job reads from `log` where it ends. If `log` is that of the catalog, describes all placed
-    /// groups that this host leads, with their sizes.
+    /// Answers `Relay::Status` of the host `to`. Describes all placed groups that this host leads,
+    /// with their sizes.
     pub(crate) fn answer(
         &mut self,
-        (from, rpc_id, log): (HostId, RpcId, GroupLog<AnyFiles>),
+        (to, rpc_id): (HostId, RpcId),
         reconciler: &Reconciler,
         groups: &GroupsView,
         others: KnownReplicas<'_>,
     ) {
-        let of = log.id();
-        let running = reconciler.running(of, groups);
-        let running = running.filter(|(_, group)| of != CATALOG || group.is_leader());
-        let mut summaries = Vec::from_iter(running.map(|(_, group)| summarize(group, others)));
-        if of == CATALOG {
-            self.sizes.waiting.push(StatusResponse {
-                to: from,
-                rpc_id,
-                summaries,
-            });
-            return self.measure(reconciler, groups);
-        }
-        self.jobs.push(TypedJob::background(move || {
-            for summary in &mut summaries {
-                summary.extent = LogExtent::of(&log).ok();
-            }
-            Some(CollectorDone::Answered((
-                from,
-                of,
-                Relay::Summaries(rpc_id, summaries),
-            )))
-        }));
+        let led = reconciler
+            .running(CATALOG, groups)
+            .filter(|(_, group)| group.is_leader());
+        let summaries = Vec::from_iter(led.map(|(_, group)| summarize(group, others)));
+        self.sizes.waiting.push(StatusResponse {
+            to,
+            rpc_id,
+            summaries,
+        });
+        self.measure(reconciler, groups);
     }
 
     /// Starts a job that measures the groups that this host leads, if answers wait for sizes and no
@@ -315,32 +299,10 @@ impl StatusCollector {
         }
     }
 
-    /// Reads the beginning of a backup in a job. A damaged one gives an empty result, because its
-    /// restore reports the cause.
-    pub(crate) fn read_head(&mut self, backup: Backup, caller: Sender<BackupHead>) {
+    /// Runs the work of a caller that reads a file.
+    pub(crate) fn run(&mut self, work: Box<dyn FnOnce() + Send>) {
         self.jobs.push(TypedJob::background(|| {
-            let head = backup()
-                .ok()
-                .and_then(|mut it| BackupHead::read(&mut it).ok());
-            reply(caller, head.unwrap_or_default());
-            None
-        }));
-    }
-
-    /// Searches a backup for data that 0.1.4 cannot read, in a job.
-    pub(crate) fn find_newer_formats(
-        &mut self,
-        backup: Backup,
-        caller: Sender<Result<bool, PlacementError>>,
-    ) {
-        self.jobs.push(TypedJob::background(|| {
-            let found = backup()
-                .map_err(std::io::Error::other)
-                .and_then(has_newer_formats);
-            reply(
-                caller,
-                found.map_err(|it| PlacementError::Backup(it.to_string())),
-            );
+            work();
             None
         }));
     }

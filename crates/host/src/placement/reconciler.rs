@@ -67,8 +67,7 @@ pub(crate) struct ReplicaMetadata {
     pub(crate) replica: ReplicaId,
     pub(crate) name: String,
     pub(crate) kind: String,
-    /// A recovery can lose the record that says this. Without this flag, the metadata has the
-    /// format of earlier releases.
+    /// A recovery can lose the record that says this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_inert: bool,
 }

@@ -20,7 +20,7 @@ pub(crate) struct Description {
     pub(crate) name: String,
     pub(crate) kind: String,
     pub(crate) policy: Policy,
-    /// Without an origin, the description has the format of earlier releases.
+    /// Without an origin, the description needs no finalized upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) origin: Option<RestoreOrigin>,
 }

@@ -117,13 +117,6 @@ impl ReadRequest {
         };
         u64::from(checksum) << 32 | u64::from(number as u32 + 1)
     }
-
-    /// Returns whether `next` asks for the chunk after the one with this number and this answer. A
-    /// number without a checksum is accepted too, because a caller with an earlier release sends
-    /// none.
-    pub(super) fn continues(next: u64, number: u64, answer: &[u8]) -> bool {
-        next == Self::next_chunk(number, answer) || next == u64::from(number as u32 + 1)
-    }
 }
 
 /// A message for a host, about a group.

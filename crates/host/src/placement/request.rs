@@ -56,10 +56,8 @@ pub(crate) enum PlacementRequest {
     /// Answer when these hosts no longer use the replicas of a group that a deletion or a recovery
     /// has dropped.
     Retire(GroupId, Vec<HostId>, Sender<()>),
-    /// Returns the facts at the beginning of a backup.
-    ReadHead(Backup, Sender<crate::machine::BackupHead>),
-    /// Returns whether a backup has data that 0.1.4 cannot read.
-    FindNewerFormats(Backup, Sender<Result<bool, PlacementError>>),
+    /// Runs in a job, because it reads a backup.
+    Run(Box<dyn FnOnce() + Send>),
     /// The function gets this host and the token of the backup. The first sender receives the
     /// reason if the backup cannot be restored.
     Restore(

@@ -161,7 +161,7 @@ impl BackupCopy {
     ) -> io::Result<Bytes> {
         match &self.last {
             Some(last) if last.number == number => return Ok(last.bytes.clone()),
-            Some(last) if ReadRequest::continues(number, last.number, &last.bytes) => {}
+            Some(last) if number == ReadRequest::next_chunk(last.number, &last.bytes) => {}
             None if number == 0 => self.reader = Some(take_copy()?),
             Some(_) | None => return Ok(Bytes::new()),
         }

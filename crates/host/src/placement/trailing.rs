@@ -1,7 +1,7 @@
 //! The encoding of the structs of the catalog that have got further fields.
 
-/// Implements `Serialize` for a struct as a list of its fields. Earlier releases refuse fields that
-/// they do not know. So the list ends with the last one after the semicolon that differs from its
+/// Implements `Serialize` for a struct as a list of its fields. A reader of catalog format 1 refuses
+/// fields that it does not know. So the list ends with the last one after the semicolon that differs from its
 /// default.
 macro_rules! serialize_trailing {
     ($name:ident: $($first:ident),+; $($later:ident),+) => {

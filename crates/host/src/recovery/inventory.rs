@@ -270,7 +270,7 @@ impl Disk {
         let mut groups = BTreeSet::from_iter(self.log.groups());
         groups.extend(in_memory.listed.keys().chain(in_memory.open.keys()));
         groups.retain(|it| *it >= FIRST_GROUP && only.is_none_or(|only| only == *it));
-        // An earlier release marks a group for a recovery at its next opening. Such a group takes
+        // A stored log can mark a group for a recovery at its next opening. Such a group takes
         // no part in this one.
         groups
             .retain(|&it| !in_memory.leaving.contains(&it) && !is_to_recover(&self.log.other(it)));

@@ -27,7 +27,7 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::checksums::Checksum;
-use self::checksums::{ChecksumRuns, DataHashes};
+use self::checksums::ChecksumRuns;
 pub(crate) use self::clocks::{ClockSample, Clocks};
 pub(crate) use self::decoding::CheckResult;
 use self::decoding::{CheckSubject, DecodedCheck};
@@ -84,8 +84,7 @@ struct DigestReport {
     /// Whether the sender waits for a report of the receiver.
     asks: bool,
     offers: [SpanDigest; 2],
-    /// The comparisons of the sender with each other replica. A placed sender also lists itself,
-    /// unless it runs an earlier release.
+    /// The comparisons of the sender with each other replica. A placed sender also lists itself.
     #[serde(rename = "verdicts")]
     comparisons: LiteMap<ReplicaId, [ComparisonState; 2]>,
 }
@@ -184,8 +183,7 @@ pub(crate) struct LocalStatus {
     pub(crate) is_paused: bool,
     /// Whether a call of `verify` waits.
     pub(crate) is_verifying: bool,
-    /// False for the first group, whose reports spread the clocks right after a start, and beside
-    /// hosts of earlier releases.
+    /// False for the first group, whose reports spread the clocks right after a start.
     pub(crate) may_be_quiet: bool,
     /// Whether the program has applied all entries that the replica had when it was opened.
     pub(crate) has_read: bool,
@@ -514,7 +512,7 @@ impl Checks {
                 offers: self.streams.each_ref().map(|it| it.offer(to)),
                 comparisons: comparisons.clone(),
             };
-            let second_hashes = report.offers.map(|it| it.second.unwrap_or(0));
+            let second_hashes = report.offers.map(|it| it.second);
             self.send_with(to, &Note::Report(Box::new(report)), upgrade, &second_hashes);
         }
         has_asked
@@ -586,13 +584,13 @@ impl Checks {
                 self.receive_report(from, &report, upgrade, &second_hashes, tick);
             }
             Note::Digest(mut offer) => {
-                offer.second = second_hashes.first().copied();
+                offer.second = second_hashes.first().copied().unwrap_or(0);
                 self.receive_digest(from, offer, members, (tick, is_busy));
             }
             Note::Settled(last, pauses) => self.settle(last, pauses, tick),
             Note::Checksum(index, crc) => {
-                let second = second_hashes.first().copied();
-                self.add_checksum(from, index, crc.map(|crc| DataHashes { crc, second }));
+                let second = second_hashes.first().copied().unwrap_or(0);
+                self.add_checksum(from, index, crc.map(|crc| (crc, second)));
             }
             Note::Request(kind, request) => {
                 let response = self.streams[kind as usize].respond(request, self.max_note_bytes);
@@ -647,7 +645,7 @@ impl Checks {
                 stream.forget(from);
             }
             let mut offer = report.offers[at];
-            offer.second = second_hashes.get(at).copied();
+            offer.second = second_hashes.get(at).copied().unwrap_or(0);
             stream.offered(from, offer, peer.comparisons[at].done);
         }
         grow_map(&mut self.peers, from).insert(from, peer);

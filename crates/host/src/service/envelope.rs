@@ -5,7 +5,7 @@
 //! limits of the keys (8 bytes each), the size of the key (4 bytes), and the key. A
 //! [`KEPT_CALL`] then has the number of released keys (1 byte, with the bit [`RELEASABLE`]), and
 //! their ids. A result begins with its kind (1 byte). A reply that has changed in its encoding is
-//! followed by the reason and by [`CHANGED`], which earlier releases ignore.
+//! followed by the reason and by [`CHANGED`].
 
 use std::cell::Cell;
 
@@ -93,7 +93,7 @@ pub struct Key {
 /// The kinds of entries with an idempotency key.
 #[derive(Clone, Debug)]
 pub enum KeyFormat {
-    /// A duplicate gets the first reply, whatever its command. Only earlier releases write this.
+    /// A duplicate gets the first reply, whatever its command. Only stored logs contain this.
     Uncompared,
     /// The same key with another command is an error. Hosts write this until their upgrade is
     /// finalized.

@@ -218,7 +218,7 @@ impl<S: Service> Served<S> {
             None
         };
         Ok(match (envelope.kind, command) {
-            // Earlier releases refuse such a command before they look for its key.
+            // An entry without a bound is refused before its key is looked up.
             (_, Err(needs)) if bound.is_none() => PendingCall::Call(None, Err(needs)),
             (CommandKind::Call(key), command) => PendingCall::Call(
                 key.map(|key| Keyed {

@@ -1,8 +1,8 @@
 //! The snapshot of a service.
 //!
 //! It contains the size of its first part (8 bytes, little-endian), that part, and the state. The
-//! first part is a [`SnapshotHeader`], which a [`HeaderExtension`] can follow. Earlier releases
-//! ignore the extension. All three are encoded with `format`.
+//! first part is a [`SnapshotHeader`], which a [`HeaderExtension`] can follow. All three
+//! are encoded with `format`.
 
 use std::fmt::Display;
 use std::io::{self, Cursor, Read};

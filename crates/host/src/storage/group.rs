@@ -27,7 +27,7 @@ use crate::membership::{CATALOG, RESERVED};
 const SNAPSHOT: u8 = 1;
 /// The key of the first voters of the group.
 const FIRST: u8 = 2;
-/// The key of a flag that the recovery of an earlier release has left. The group is recovered when
+/// The key of a flag that a stored log can have from a recovery. The group is recovered when
 /// it is next opened.
 const RECOVER: u8 = 3;
 /// The key of the version of a service (4 bytes). Other state machines have none.

@@ -49,7 +49,12 @@ pub struct Access {
     rule: Rule,
     tokens: Arc<RwLock<Tokens>>,
     has_open_probes: bool,
+    /// If this is set, it replaces the check of [`Rule::Local`].
+    names: Option<Names>,
 }
+
+/// Returns whether a host name is one of this server.
+pub(super) type Names = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// What callers and probes need. An address proves nothing about an operator, because a proxy on
 /// this machine passes on the requests of strangers.
@@ -141,7 +146,14 @@ impl Access {
             rule,
             tokens: Arc::default(),
             has_open_probes: false,
+            names: None,
         }
+    }
+
+    /// Lets web pages use these names and all IP addresses, and other programs any name.
+    pub(super) fn with_names(mut self, names: Names) -> Self {
+        self.names = Some(names).filter(|_| self.rule != Rule::Tokens);
+        self
     }
 
     /// Replaces the list at this position of [`Tokens`]. Clones keep their tokens.
@@ -199,7 +211,14 @@ impl Access {
             return forbidden("pages of other sites cannot use this server");
         }
         // A site can let its own name point to this machine.
-        if self.rule == Rule::Local && !names_this_machine(request) {
+        if let Some(is_own) = &self.names {
+            let is_known = |host: &str| host.parse::<IpAddr>().is_ok() || is_own(host);
+            if request.headers.contains_key(ORIGIN) && !has_host(request, is_known) {
+                return forbidden(
+                    "open this page with the IP address of the server, or with a name in its certificate",
+                );
+            }
+        } else if self.rule == Rule::Local && !has_host(request, is_loopback) {
             return forbidden(
                 "this server has no tokens for callers, so call it as `localhost` or `127.0.0.1`",
             );
@@ -289,11 +308,15 @@ fn authority(request: &Parts) -> Option<&str> {
     header.or(request.uri.authority().map(Authority::as_str))
 }
 
-fn names_this_machine(request: &Parts) -> bool {
+fn is_loopback(host: &str) -> bool {
+    host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
+}
+
+/// Returns whether a request names the server as `localhost`, or by a host that `fits`.
+fn has_host(request: &Parts, fits: impl Fn(&str) -> bool) -> bool {
     let authority = authority(request).and_then(|it| it.parse::<Authority>().ok());
     authority.is_some_and(|it| {
-        let address = it.host().trim_matches(['[', ']']).parse::<IpAddr>();
-        it.host().eq_ignore_ascii_case("localhost") || address.is_ok_and(|it| it.is_loopback())
+        it.host().eq_ignore_ascii_case("localhost") || fits(it.host().trim_matches(['[', ']']))
     })
 }
 

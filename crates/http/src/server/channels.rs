@@ -23,12 +23,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
+use super::events::{Messages, next_in};
 use super::feeds::{Batch, Batches, GroupFeed, SMALL_BATCH_BYTES, TEXT_FACTOR};
 use super::format::{Encoded, Format};
 use super::gate::Gate;
 use super::refusal::Refusal;
 use super::routes::caught;
-use super::services::Messages;
 use crate::error::Error;
 
 /// A channel without a new batch for this time drops the earlier ones.
@@ -131,8 +131,7 @@ async fn fetch(mut batches: Batches, sender: &watch::Sender<Recent>, demand: &No
             if members() == 1 {
                 trim(SMALL_BATCH_BYTES * TEXT_FACTOR);
             }
-            let next = batches.next().await;
-            next.unwrap_or_else(|| Err(Refusal::Stopping.error()))
+            next_in(&mut batches).await
         }));
         let next = match timeout(KEEP_TIME, &mut next).await {
             Ok(next) => next,

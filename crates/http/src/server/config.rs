@@ -20,6 +20,9 @@ pub struct ServerConfig {
     pub tls_certificate: Option<PathBuf>,
     /// The PEM file with the private key of this certificate.
     pub tls_key: Option<PathBuf>,
+    /// The PEM file with the authorities of the clients. The server then accepts only connections
+    /// with a certificate from one of them. Without files for tokens, this is all that callers need.
+    pub tls_client_ca: Option<PathBuf>,
     /// The file with the [tokens](crate::Access::tokens) of callers, one in each line. If only
     /// other roles have a file, callers have no access.
     pub caller_tokens: Option<PathBuf>,

@@ -127,9 +127,13 @@ impl Shared {
             };
             let handshake =
                 tls.accept_with(socket, |it| it.set_buffer_limit(Some(TLS_BUFFER_BYTES)));
-            match Box::pin(handshake).await {
+            match Box::pin(handshake.into_fallible()).await {
                 Ok(stream) => self.converse(Box::new(stream), (&seat, peer), ending).await,
-                Err(error) => refusal::handshake_failed(peer, &error),
+                Err((error, mut socket)) => {
+                    refusal::handshake_failed(peer, &error);
+                    // A reset would keep the client from reading the reason.
+                    drop(socket.shutdown().await);
+                }
             }
         };
         // Both are polled after each event of the connection, so the second one sees each change of
@@ -197,6 +201,7 @@ impl Shared {
     ) {
         let mut builder = http1::Builder::new();
         builder
+            .half_close(self.gate.is_patient)
             .header_read_timeout(None)
             .max_buf_size(MAX_HEAD_BYTES);
         let service = service_fn(|request| self.respond(request, own));

@@ -1,7 +1,7 @@
 //! The files with the tokens and the certificate of a server. It reads them again while it runs.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,10 +10,13 @@ use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, crypto::ring};
 
-use super::access::{Access, OPERATORS, Rule, Tokens};
+use super::access::{Access, Names, OPERATORS, Rule, Tokens};
 use super::config::ServerConfig;
 use super::own_token;
 use crate::error::Error;
@@ -26,6 +29,7 @@ const REMINDER: u32 = 3600;
 #[derive(Clone)]
 struct Tls {
     chain: Vec<CertificateDer<'static>>,
+    client_authorities: Vec<CertificateDer<'static>>,
     acceptor: TlsAcceptor,
 }
 
@@ -34,7 +38,7 @@ pub(super) struct Credentials {
     pub(super) access: Access,
     /// Whether operators use the token that the server creates.
     has_own_token: bool,
-    tls: Mutex<Option<Tls>>,
+    tls: Arc<Mutex<Option<Tls>>>,
 }
 
 fn token_files(config: &ServerConfig) -> [Option<&PathBuf>; 3] {
@@ -57,13 +61,28 @@ fn still_listed(tokens: &[String], text: &str) -> Vec<String> {
     }
 }
 
+fn client_verifier(
+    path: &Path,
+    authorities: &[CertificateDer<'static>],
+) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    let mut roots = rustls::RootCertStore::empty();
+    for authority in authorities {
+        roots
+            .add(authority.clone())
+            .map_err(|it| failure(path, it))?;
+    }
+    let provider = Arc::new(ring::default_provider());
+    let builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
+    builder.build().map_err(|it| failure(path, it))
+}
+
 /// Keeps the `current` state while the certificates stay the same, because it has the sessions of
 /// the clients.
 fn read_tls(config: &ServerConfig, current: Option<Tls>) -> Result<Option<Tls>, Error> {
     let (certificate, key) = match (&config.tls_certificate, &config.tls_key) {
         (Some(certificate), Some(key)) => (certificate, key),
-        (None, None) => return Ok(None),
-        (Some(_), None) | (None, Some(_)) => {
+        (None, None) if config.tls_client_ca.is_none() => return Ok(None),
+        (None, _) | (_, None) => {
             return Err(Error::invalid("set both `tls_certificate` and `tls_key`"));
         }
     };
@@ -77,10 +96,16 @@ fn read_tls(config: &ServerConfig, current: Option<Tls>) -> Result<Option<Tls>, 
     }
     // A wrong key would otherwise show only at the next start.
     let secret = read_key(key)?;
+    let (mut client_authorities, mut verifier) =
+        (Vec::new(), WebPkiClientVerifier::no_client_auth());
+    if let Some(path) = &config.tls_client_ca {
+        client_authorities = read_certificates(path)?;
+        verifier = client_verifier(path, &client_authorities)?;
+    }
     let builder = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions();
     let tls = builder.and_then(|it| {
-        it.with_no_client_auth()
+        it.with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), secret)
     });
     let unusable = |it| {
@@ -91,8 +116,12 @@ fn read_tls(config: &ServerConfig, current: Option<Tls>) -> Result<Option<Tls>, 
     };
     let acceptor = Arc::new(tls.map_err(unusable)?).into();
     Ok(current
-        .filter(|it| it.chain == chain)
-        .or(Some(Tls { chain, acceptor })))
+        .filter(|it| it.chain == chain && it.client_authorities == client_authorities)
+        .or(Some(Tls {
+            chain,
+            client_authorities,
+            acceptor,
+        })))
 }
 
 /// Records the earliest expiry in the chain, and returns a warning if a certificate is due. The
@@ -131,7 +160,7 @@ impl Credentials {
         // A file whose tokens were all revoked admits no request, as it did before the restart.
         let has_tokens =
             token_files(config).iter().any(Option::is_some) || has_tenants && is_guarded;
-        if is_guarded && !(tls.is_some() && has_tokens) {
+        if is_guarded && !(tls.is_some() && (has_tokens || config.tls_client_ca.is_some())) {
             return Err(Error::invalid(format!(
                 "other machines can reach {address}. Set `tls_certificate`, `tls_key`, `caller_tokens` and `operator_tokens`, \
                  or set `insecure` if you trust the network"
@@ -156,12 +185,26 @@ impl Credentials {
             config: Arc::new(config.clone()),
             access,
             has_own_token,
-            tls: Mutex::new(tls),
+            tls: Arc::new(Mutex::new(tls)),
         })
     }
 
     pub(super) fn tls(&self) -> Option<TlsAcceptor> {
         self.tls.lock().as_ref().map(|it| it.acceptor.clone())
+    }
+
+    /// Returns the host in `listen`, and the names in the current certificate.
+    pub(super) fn names(&self) -> Names {
+        let (config, tls) = (Arc::clone(&self.config), Arc::clone(&self.tls));
+        Arc::new(move |host| {
+            let is_in = |tls: &Tls| {
+                let certificate = ParsedCertificate::try_from(&tls.chain[0]).ok()?;
+                verify_server_name(&certificate, &ServerName::try_from(host).ok()?).ok()
+            };
+            let listen = config.listen.trim().rsplit_once(':');
+            listen.is_some_and(|it| it.0.eq_ignore_ascii_case(host))
+                || tls.lock().as_ref().and_then(is_in).is_some()
+        })
     }
 
     /// Uses each change of the files, and logs what an operator has to correct. Never returns.
@@ -239,7 +282,7 @@ impl Credentials {
                 tracing::info!("new connections to the HTTP server use the changed certificate");
                 *own = new;
             }
-            Ok(_) => {}
+            Ok(new) => *own = new,
             Err(error) => errors.push(error),
         }
         let kept = |it| format!("the HTTP server keeps its earlier credentials: {it}");

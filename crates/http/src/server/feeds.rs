@@ -9,10 +9,9 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 
+use super::events::{Pending, write_data};
 use super::format::{Encoded, Format};
 use super::gate::Gate;
-use super::services::Pending;
-use super::watches::write_data;
 use crate::error::{Error, ErrorKind};
 
 /// The size of a batch that is part of the memory of its connection.

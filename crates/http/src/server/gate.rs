@@ -25,6 +25,8 @@ pub(super) struct Gate {
     pub(super) limits: Limits,
     pub(super) memory: Memory,
     pub(super) stop: Stop,
+    /// Whether requests have no time limit, and outlast their clients.
+    pub(super) is_patient: bool,
 }
 
 impl Gate {
@@ -32,11 +34,13 @@ impl Gate {
         (access, authorize): (Access, Option<Authorize>),
         limits: Limits,
         stop_delay: Duration,
+        is_patient: bool,
     ) -> Arc<Self> {
         Arc::new(Self {
             access,
             authorize,
             limits,
+            is_patient,
             memory: Memory::new(limits.memory_bytes),
             stop: Stop::new(stop_delay, limits.timeout),
         })

@@ -85,9 +85,17 @@ fn ignore_new_connections(socket: &TcpListener) {
 const fn ignore_new_connections(_: &TcpListener) {}
 
 impl Listener {
-    pub(super) async fn open(config: &ServerConfig) -> Result<Self, Error> {
+    pub(super) async fn open(
+        config: &ServerConfig,
+        bound: Option<std::net::TcpListener>,
+    ) -> Result<Self, Error> {
         let unusable = |it| Error::invalid(format!("cannot listen on {:?}: {it}", config.listen));
-        let socket = TcpListener::bind(config.listen.trim()).await;
+        let socket = match bound {
+            Some(it) => it
+                .set_nonblocking(true)
+                .and_then(|()| TcpListener::from_std(it)),
+            None => TcpListener::bind(config.listen.trim()).await,
+        };
         let socket = socket.map_err(unusable)?;
         let address = socket.local_addr().map_err(unusable)?;
         Ok(Self {

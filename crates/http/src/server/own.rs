@@ -24,6 +24,9 @@ async fn serve(gate: &Gate, role: Role, request: Request, route: Next) -> Outcom
     }
     let (bytes, _share) = body::receive(body, &gate.limits, Some(&gate.memory)).await?;
     let response = route.run(Request::from_parts(request, bytes.into()));
+    if gate.is_patient {
+        return Ok(response.await);
+    }
     let late = |_| Error::unavailable("the route has not answered in time").maybe_applied(true);
     timeout(gate.limits.timeout, response).await.map_err(late)
 }

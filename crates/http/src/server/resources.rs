@@ -1,6 +1,7 @@
 //! The limits that the system sets for the files and the memory of this process.
 
-pub(super) use self::system::{max_files, max_memory_bytes, raise_file_limit};
+pub use self::system::raise_file_limit;
+pub(super) use self::system::{max_files, max_memory_bytes};
 
 #[cfg(unix)]
 mod system {
@@ -30,25 +31,30 @@ mod system {
         files.filter_map(read).collect()
     }
 
-    /// Returns a size from a table in `/proc`.
-    fn size_in(file: &str, name: &str) -> Option<u64> {
-        let text = fs::read_to_string(file).ok()?;
-        let number = text.split_once(name)?.1.split_whitespace().next()?;
-        number.parse::<u64>().ok()?.checked_mul(1024)
+    /// Returns the memory of the machine, and the data and the address space of this process.
+    #[cfg(target_os = "linux")]
+    fn sizes() -> Option<[u64; 3]> {
+        use procfs::Current as _;
+        let own = procfs::process::Process::myself().ok()?.status().ok()?;
+        let total = procfs::Meminfo::current().ok()?.mem_total;
+        Some([total, own.vmdata? << 10, own.vmsize? << 10])
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    const fn sizes() -> Option<[u64; 3]> {
+        None
     }
 
     pub(crate) fn max_memory_bytes() -> Option<u64> {
         let limit = |resource| getrlimit(resource).current;
-        // These limits also count the large stacks of the host, which are mostly unused.
-        let left = |resource, name| {
-            Some(limit(resource)?.saturating_sub(size_in("/proc/self/status", name).unwrap_or(0)))
-        };
+        let [total, data, address_space] = sizes().unwrap_or([u64::MAX, 0, 0]);
         let all = [
-            left(Resource::Data, "VmData:"),
-            left(Resource::As, "VmSize:"),
+            // These limits also count the large stacks of the host, which are mostly unused.
+            limit(Resource::Data).map(|it| it.saturating_sub(data)),
+            limit(Resource::As).map(|it| it.saturating_sub(address_space)),
             #[cfg(target_os = "linux")]
             limit(Resource::Rss),
-            size_in("/proc/meminfo", "MemTotal:"),
+            Some(total),
         ];
         all.into_iter().flatten().chain(container_bytes()).min()
     }
@@ -58,7 +64,7 @@ mod system {
     }
 
     /// Systems set a low limit only for old programs that use `select`.
-    pub(crate) fn raise_file_limit() {
+    pub fn raise_file_limit() {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         // macOS reports no maximum, but refuses more than this.
         let raised = Some(maximum.unwrap_or(10_240));
@@ -86,5 +92,6 @@ mod system {
         None
     }
 
-    pub(crate) fn raise_file_limit() {}
+    /// Does nothing.
+    pub fn raise_file_limit() {}
 }

@@ -12,26 +12,22 @@ use almadia_host::{
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::{self};
 use futures_util::{FutureExt, StreamExt};
 use parking_lot::RwLock;
 
+use super::events::{Messages, Pending, write_data};
 use super::failure::no_group;
 use super::feeds::{FindFeed, GroupFeed};
 use super::format::{Encoded, Format};
 use super::gate::Gate;
 use super::turns::Turns;
-use super::watches::write_data;
 use crate::error::{Error, ErrorKind};
 
 /// The number of handles of placed groups that a server keeps. Finding a handle asks the catalog.
 const MAX_KEPT: usize = 200_000;
 
 const NO_FEED: &str = "this group has no feed. Its program must call `Api::feed`";
-
-pub(super) type Pending<'a, T> = BoxFuture<'a, Result<T, Error>>;
-/// The parts of a stream of server-sent events.
-pub(super) type Messages = BoxStream<'static, Result<Bytes, Error>>;
 
 /// The idempotency key of a call.
 pub(super) struct Key {
@@ -344,7 +340,7 @@ impl Services {
                 "a service has this name. Choose another one",
             ));
         }
-        // The backup can be that of a group with a name from an earlier release.
+        // The backup can be that of a group with a name that new groups cannot have.
         check_name(&name, backup.is_some())?;
         self.placement.enable().await?;
         let task = match backup {

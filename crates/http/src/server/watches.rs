@@ -11,7 +11,6 @@ use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, Method};
 use axum::response::{IntoResponse, Response};
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use futures_util::{StreamExt, stream};
@@ -20,11 +19,12 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use super::channels::Topics;
+use super::events::{Messages, next_in};
 use super::format::{Encoded, Format};
 use super::gate::Gate;
 use super::refusal::Refusal;
 use super::routes::{Outcome, caught, query, until};
-use super::services::{Group, Messages, Services};
+use super::services::{Group, Services};
 use super::stopping::Phase;
 use super::tenants::{Attempt, Operation};
 use crate::error::Error;
@@ -129,23 +129,6 @@ pub(super) fn problem(error: Error) -> Bytes {
         error.unapplied().to_json()
     )
     .into()
-}
-
-/// Ends an event with its data.
-pub(super) fn write_data(format: Format, mut value: Vec<u8>, out: &mut Vec<u8>) {
-    match format {
-        // A raw value can contain line breaks.
-        Format::Json => value.retain(|it| !b"\r\n".contains(it)),
-        Format::MessagePack => value = BASE64_STANDARD.encode(value).into(),
-    }
-    for part in [b"data: ", &value[..], b"\n\n"] {
-        out.extend_from_slice(part);
-    }
-}
-
-async fn next_in(messages: &mut Messages) -> Result<Bytes, Error> {
-    let next = messages.next().await;
-    next.unwrap_or_else(|| Err(Refusal::Stopping.error()))
 }
 
 impl Running {

@@ -8,7 +8,7 @@ mod encoding;
 
 use prost::Enumeration;
 
-use crate::codec::Data;
+use crate::basics::Data;
 
 /// The kind of a log entry: a command, or one of the two forms of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]

@@ -16,12 +16,13 @@ use std::sync::Arc;
 
 use almadia::{LogIndex, Membership, MembershipChange, MembershipError, NodeId, Payload};
 
-use super::{Raft, StateRole};
+use super::Raft;
+use crate::basics::StateRole;
 use crate::codec::ConfChangeI;
 use crate::convert;
 use crate::eraftpb::{ConfState, Entry, EntryType};
 use crate::errors::{Error, Result};
-use crate::output::note_applied;
+use crate::held::note_applied;
 use crate::storage::{GetEntriesContext, Storage};
 
 #[derive(Default)]

@@ -13,7 +13,8 @@ use std::hash::{BuildHasher, RandomState};
 
 use almadia::{CampaignError, ElectionKind, LogId, LogIndex, NoLeader, RoleKind, Term};
 
-use super::{INVALID_ID, Raft, StateRole};
+use super::Raft;
+use crate::basics::{INVALID_ID, StateRole};
 use crate::config::ticks;
 use crate::eraftpb::{Message, MessageType};
 use crate::storage::Storage;

@@ -5,7 +5,8 @@
 
 use almadia::{LogIndex, NodeId, RoleKind};
 
-use super::{INVALID_ID, Raft, StateRole};
+use super::Raft;
+use crate::basics::{INVALID_ID, StateRole};
 use crate::config::ticks;
 use crate::eraftpb::{Message, MessageType};
 use crate::storage::Storage;

@@ -7,7 +7,8 @@
 
 use almadia::{MembershipChange, NodeId};
 
-use super::{INVALID_ID, Raft};
+use super::Raft;
+use crate::basics::INVALID_ID;
 use crate::storage::Storage;
 
 /// Exists from a start without members until the first snapshot, which has all members.

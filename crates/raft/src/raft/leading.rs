@@ -9,7 +9,8 @@
 
 use almadia::{RawNode, RoleKind};
 
-use super::{INVALID_ID, Raft};
+use super::Raft;
+use crate::basics::INVALID_ID;
 use crate::eraftpb::{Message, MessageType};
 use crate::storage::Storage;
 

@@ -8,7 +8,8 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
 
-use super::{INVALID_ID, Raft, StateRole};
+use super::Raft;
+use crate::basics::{INVALID_ID, StateRole};
 use crate::convert;
 use crate::disk::Borrowed;
 use crate::eraftpb::{Message, Snapshot};
@@ -123,7 +124,7 @@ impl<T: Storage> DerefMut for Raft<T> {
                 .extend(convert::messages(&mut ready.messages));
             // A program that takes all messages itself may never ask for a `Ready` without work.
             let is_done = |it: &mut Box<almadia::Ready>| {
-                !crate::output::has_writes(it) && it.committed_entries.is_empty()
+                !crate::held::has_writes(it) && it.committed_entries.is_empty()
             };
             self.held.ready.take_if(is_done);
         }

@@ -7,7 +7,8 @@
 use almadia::{Body, Entries, MembershipChange, NodeId, Payload, Proposal, RoleKind, Term};
 use bytes::Bytes;
 
-use super::{Raft, StateRole};
+use super::Raft;
+use crate::basics::StateRole;
 use crate::config::Config;
 use crate::convert;
 use crate::errors::{Error, Result};

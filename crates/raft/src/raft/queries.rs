@@ -2,7 +2,8 @@
 
 use almadia::ProgressState;
 
-use super::{Raft, SoftState, StateRole};
+use super::Raft;
+use crate::basics::{SoftState, StateRole};
 use crate::convert;
 use crate::eraftpb::HardState;
 use crate::storage::Storage;

@@ -24,7 +24,8 @@ use std::mem::take;
 use almadia::NodeId;
 use bytes::Bytes;
 
-use super::{INVALID_ID, Raft, StateRole};
+use super::Raft;
+use crate::basics::{INVALID_ID, StateRole};
 use crate::convert;
 use crate::eraftpb::{Entry, Message, MessageType};
 use crate::errors::{Error, Result};

@@ -5,7 +5,8 @@
 
 use almadia::{NodeId, TransferError};
 
-use super::{Raft, StateRole};
+use super::Raft;
+use crate::basics::StateRole;
 use crate::eraftpb::{Message, MessageType};
 use crate::storage::Storage;
 

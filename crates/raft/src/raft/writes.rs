@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use almadia::{Entries, RoleKind};
 
 use super::Raft;
-use crate::output::{Number, note_applied};
+use crate::held::{Number, note_applied};
 use crate::storage::Storage;
 
 /// A program may report only some of its hard states. So a node waits for at most this number of

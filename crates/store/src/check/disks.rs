@@ -159,7 +159,7 @@ pub(super) fn damage_log(directory: &Path, dice: &mut SmallRng) -> io::Result<()
 /// Changes all keys that contain `part`, in one file of the state. Returns false if no file has
 /// such a key.
 pub(super) fn damage_state(directory: &Path, part: &[u8]) -> io::Result<bool> {
-    let placed = fs::read_dir(directory.join(crate::state::FOLDER))
+    let placed = fs::read_dir(directory.join(crate::directory::FOLDER))
         .into_iter()
         .flatten()
         .flatten()

@@ -29,10 +29,6 @@ pub(crate) struct Check {
     /// end.
     #[arg(long)]
     data: Option<PathBuf>,
-    /// The program of the first release. If it is given, the check also upgrades a cluster from
-    /// that release.
-    #[arg(long)]
-    released: Option<PathBuf>,
     /// Check clusters with placement: three zones, small regions, and this number of replicas.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..))]
     replicas: Option<u8>,
@@ -56,7 +52,6 @@ impl Check {
             each: Duration::from_secs(self.seconds) / clusters,
             seed: self.seed.unwrap_or_else(rand::random),
             reads: self.reads,
-            released: self.released,
             replicas: self.replicas,
         };
         let report = run(data, &plan).await?;

@@ -31,31 +31,27 @@ pub(super) async fn back_up(nodes: Nodes, path: &Path, overwrites: bool) -> Resu
     let begun = nodes
         .call("cluster.backup", &json!({ "stream": true }))
         .await?;
-    // An earlier release sends the records of the regions.
-    let (backup, is_stream) = (&begun["backup"], begun["stream"] == true);
+    let backup = &begun["backup"];
     let checked = replace(path, async |file| {
         let written = write(&mut nodes, backup, file).await;
         // The node forgets the backup later anyway.
         let end = json!({ "backup": backup });
         drop(nodes.call("cluster.end_backup", &end).await);
-        let (bytes, checksum) = written?;
-        if !is_stream {
-            file.write_all(&checksum.to_le_bytes())?;
-        }
+        let bytes = written?;
         let replaced = Some(path).filter(|it| !overwrites && !output::is_stream(it));
-        Ok((bytes, check(file.try_clone()?, is_stream, replaced)?))
+        Ok((bytes, check(file.try_clone()?, replaced)?))
     });
     let (bytes, regions) = checked.await?;
     eprintln!("{bytes} bytes from {regions} regions written and checked");
     Ok(())
 }
 
-/// Returns the size of all parts, and their CRC-32.
+/// Returns the size of all parts.
 async fn write(
     nodes: &mut Nodes,
     backup: &serde_json::Value,
     file: &mut File,
-) -> Result<(u64, u32), Failure> {
+) -> Result<u64, Failure> {
     let mut hasher = crc32fast::Hasher::new();
     let mut bytes = 0;
     for part in 1.. {
@@ -64,11 +60,7 @@ async fn write(
         let result = nodes.call("cluster.backup_part", &params).await?;
         let data = decode(&result["data"])?;
         hasher.update(&data);
-        // Earlier releases send no checksum.
-        if result
-            .get("checksum")
-            .is_some_and(|it| *it != hasher.clone().finalize())
-        {
+        if result["checksum"] != hasher.clone().finalize() {
             return Err(format!("part {part} of the backup was changed on its way; check the gateway, and start a new backup").into());
         }
         if data.is_empty() {
@@ -80,13 +72,13 @@ async fn write(
             eprintln!("{} MiB", bytes >> 20);
         }
     }
-    Ok((bytes, hasher.finalize()))
+    Ok(bytes)
 }
 
 /// An open backup in one of its two formats.
 pub(crate) enum Backup {
     OfCluster(BackupFile),
-    /// The format of earlier releases. The reader returns an error if the file is damaged.
+    /// The records of all regions, and their CRC-32. The reader returns an error if the file is damaged.
     Records(Box<dyn Read>),
 }
 
@@ -113,15 +105,10 @@ pub(crate) fn open_backup(path: &Path, folder: &Path) -> io::Result<Backup> {
 
 /// A backup with records does not name its cluster. So it and one in the current format may well be
 /// from different clusters.
-fn has_other_format(old: &Path, is_stream: bool) -> io::Result<bool> {
-    if BackupFile::recognizes(old)? {
-        return Ok(!is_stream);
-    }
+fn has_records(old: &Path) -> io::Result<bool> {
     let file = File::open(old)?;
-    Ok(is_stream
-        && content_of(file)
-            .and_then(|mut it| State::count_regions(&mut it))
-            .is_ok())
+    let count = || content_of(file).and_then(|mut it| State::count_regions(&mut it));
+    Ok(!BackupFile::recognizes(old)? && count().is_ok())
 }
 
 /// Returns a reader for a file with records and their checksum.
@@ -134,20 +121,17 @@ fn content_of(file: File) -> io::Result<Checked<BufReader<File>>> {
 
 /// Reads the whole backup to check it, and that it may take the place of the file `replaced`.
 /// Returns the number of regions in it.
-fn check(mut file: File, is_stream: bool, replaced: Option<&Path>) -> Result<usize, Failure> {
+fn check(mut file: File, replaced: Option<&Path>) -> Result<usize, Failure> {
     let refuse = |reason| Err(format!("{reason}; name another file, or add `--overwrite`").into());
     if let Some(old) = replaced.filter(|it| it.is_file())
-        && has_other_format(old, is_stream)?
+        && has_records(old)?
     {
         return refuse(format!(
-            "{} has the backup of another release, which may be from another cluster",
+            "{} has a backup with another format, which may be from another cluster",
             old.display()
         ));
     }
     file.rewind()?;
-    if !is_stream {
-        return Ok(State::count_regions(&mut content_of(file)?)?);
-    }
     let summary = BackupSummary::check(file)?;
     match replaced.map_or(Ok(()), |it| summary.may_replace(it)) {
         Err(BackupError::Protected(reason)) => return refuse(reason),

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use almadia_store_front::keys::{check_key, check_values};
 use clap::Args;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -23,6 +22,7 @@ use super::importer::{Importer, bytes_of};
 use super::output::{about, is_stream, open_stream, replace};
 use super::{ANSWER_TIMEOUT, Nodes, decode, page_of};
 use crate::Failure;
+use crate::keys::{check_key, check_values};
 
 /// The number of keys that an export reads with each request.
 const PAGE: usize = 1_000;

@@ -34,17 +34,10 @@ fn salvage_options(range: &Value) -> Result<String, Failure> {
     Ok(Vec::from_iter(options.chain((!is_plain).then(|| "--base64".to_owned()))).join(" "))
 }
 
-/// Shows what a recovery would do, and returns the plan. A node of an older release makes none.
+/// Shows what a recovery would do, and returns the plan.
 async fn show_plan(nodes: &mut Nodes, lost: &[u64]) -> Result<Value, Failure> {
-    let mut result = match nodes
-        .call("cluster.plan_recovery", &json!({ "lost": lost }))
-        .await
-    {
-        Err(error) if error.to_string().contains("cluster.plan_recovery") => {
-            return Ok(Value::Null);
-        }
-        result => result?,
-    };
+    let params = json!({ "lost": lost });
+    let mut result = nodes.call("cluster.plan_recovery", &params).await?;
     let text = result["text"]
         .as_str()
         .unwrap_or("Only regions whose other nodes run can be recovered now.");

@@ -11,20 +11,20 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use almadia_host::{BackupError, BackupFile, ClusterBackup};
-use almadia_store_front::keys::{ServiceError, invalid};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::Database;
 use super::requests::REQUEST_TIMEOUT;
+use crate::keys::{ServiceError, invalid};
 use crate::state::{UNPACKING, Unpacked};
 
 /// The size of the parts in which a backup is read, in bytes.
 const PART_BYTES: u64 = 1 << 20;
 
 /// If no part of a backup is read for this time, the backup is dropped.
-pub(super) const IDLE: Duration = Duration::from_secs(120);
+const IDLE: Duration = Duration::from_secs(120);
 
 /// The maximum number of backups that can exist on a node at the same time.
 const MAX_BACKUPS: usize = 4;

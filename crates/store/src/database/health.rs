@@ -63,7 +63,7 @@ impl Database {
     }
 
     /// Returns the problems that an operator has to solve.
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         let status = self.first.status();
         let mut problems = self.faults_of_host(&status);
         problems.extend(self.faults_of_files(&status));
@@ -94,7 +94,7 @@ impl Database {
     }
 
     /// Returns why clients should ask another node.
-    pub(super) async fn why_not_ready(&self) -> Vec<String> {
+    pub(crate) async fn why_not_ready(&self) -> Vec<String> {
         let status = self.first.status();
         let mut reasons = self.faults_of_files(&status);
         reasons.extend(self.lacks_working_region().then(|| GAP.to_owned()));

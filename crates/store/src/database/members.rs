@@ -4,13 +4,13 @@ use std::io;
 use std::time::Duration;
 
 use almadia_host::{State, StopCheck, WriteError};
-use almadia_store_front::keys::ServiceError;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::requests::REQUEST_TIMEOUT;
 use super::{Database, explain, group_in};
 use crate::Failure;
+use crate::keys::ServiceError;
 use crate::region::RegionId;
 
 /// The maximum time for which a request to add a node waits until this node has all data. After

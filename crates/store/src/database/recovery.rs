@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use almadia_host::{GroupReport, PlacementError, RecoveryError, RecoveryOutcome, RecoveryPlan};
-use almadia_store_front::keys::{ServiceError, invalid};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Serialize;
@@ -19,6 +18,7 @@ use super::ranges::{begin_empty, end_overlaps, placed_ranges};
 use super::requests::REQUEST_TIMEOUT;
 use crate::Failure;
 use crate::command::Message;
+use crate::keys::{ServiceError, invalid};
 use crate::region::gaps_between;
 
 #[derive(Default, Serialize)]

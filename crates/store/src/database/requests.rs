@@ -9,18 +9,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use almadia_host::{Bytes, DiskStateMachine as _, OnDisk, PlacementError, WriteError};
-use almadia_store_front::api::RpcError;
-use almadia_store_front::keys::{Consistency, Pair, ServiceError, check_writes, invalid};
-use almadia_store_front::metrics::Region;
-use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::routes::{Group, PlacedGroup, SharedGroup};
 use super::{Database, Route};
-use crate::api;
 use crate::command::{Command, Outcome, Session, Write};
+use crate::keys::{Consistency, Pair, ServiceError, check_writes, invalid};
 use crate::kv::CLOSED;
+use crate::metrics::Region;
 use crate::region::{KeyRange, RegionId};
 use crate::state::{Answer, Question, RegionMachine};
 
@@ -39,14 +36,9 @@ const SPREAD: &str =
 /// The result of one read. An error is the reason to try again.
 type Attempt = Result<Option<Answer>, String>;
 
-impl almadia_store_front::Database for Database {
-    const METHODS: &'static [&'static str] = api::METHODS;
-
-    fn node(&self) -> u64 {
-        self.node
-    }
-
-    async fn write(
+impl Database {
+    /// Changes keys of one region. Carries out either all writes or none of them.
+    pub(crate) async fn write(
         &self,
         session: Option<Session>,
         writes: Vec<Write>,
@@ -82,7 +74,7 @@ impl almadia_store_front::Database for Database {
         })
     }
 
-    async fn get(
+    pub(crate) async fn get(
         &self,
         key: &[u8],
         consistency: Consistency,
@@ -93,7 +85,9 @@ impl almadia_store_front::Database for Database {
         Ok(answer.value.map(serde_bytes::ByteBuf::into_vec))
     }
 
-    async fn scan(
+    /// Returns at most `limit` pairs of a range in order, and the key at which the next scan has to
+    /// continue.
+    pub(crate) async fn scan(
         self: &Arc<Self>,
         start: Vec<u8>,
         end: Option<Vec<u8>>,
@@ -109,19 +103,8 @@ impl almadia_store_front::Database for Database {
             .map_err(io::Error::other)?
     }
 
-    async fn call(&self, method: &str, params: &str) -> Result<Value, RpcError> {
-        api::call(self, method, params).await
-    }
-
-    fn problems(&self) -> Vec<String> {
-        Self::problems(self)
-    }
-
-    async fn why_not_ready(&self) -> Vec<String> {
-        Self::why_not_ready(self).await
-    }
-
-    fn regions(&self) -> Vec<Region> {
+    /// Returns the regions on this node.
+    pub(crate) fn region_metrics(&self) -> Vec<Region> {
         let routes = self.routes();
         let regions = routes.values().filter_map(|route| {
             self.status_of(route).map(|status| Region {
@@ -134,9 +117,7 @@ impl almadia_store_front::Database for Database {
         });
         regions.collect()
     }
-}
 
-impl Database {
     /// Sends a command to the region that contains `key`, and returns the outcome. If a split has
     /// changed the region, tries again with the new one. `fits` returns whether a region with this
     /// range can carry out the command.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use almadia_host::PlacementError;
-use almadia_store_front::keys::{ServiceError, invalid};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
@@ -14,6 +13,7 @@ use super::routes::PlacedGroup;
 use super::{Database, LOOK, explain};
 use crate::Failure;
 use crate::command::{Command, Outcome, PlacedCommand};
+use crate::keys::{ServiceError, invalid};
 use crate::region::RegionId;
 
 /// The timeout for the split of a placed region. It waits for a move, and copies the region.

@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use almadia_store_front::keys::{ServiceError, invalid};
-
 use super::Database;
 use super::routes::Group;
 use crate::command::Digest;
+use crate::keys::{ServiceError, invalid};
 use crate::region::RegionId;
 
 /// The timeout for the slowest replica. `cli verify` waits a little longer.

@@ -6,10 +6,10 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use almadia_store_front::disk::free_bytes;
 use redb::{CompactionError, CompactionMode};
 
 use super::{END, Kv, RECORD_BYTES, begin_write, failed, latest, stored_bytes};
+use crate::disk::free_bytes;
 
 /// Less than this number of bytes is not worth a new file.
 const MIN_BYTES: u64 = 64 << 10;

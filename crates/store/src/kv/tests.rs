@@ -162,19 +162,6 @@ fn most_of_a_large_change_is_written_before_its_end() {
     assert!(rest < SPARE_BYTES + CACHE_BYTES as u64 / 2, "{rest}");
 }
 
-#[cfg(feature = "format-1")]
-#[test]
-fn a_file_of_the_first_release_is_converted() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("kv");
-    let old = almadia_store_1::kv::Kv::open(&path).unwrap();
-    old.write().insert(b"a".to_vec(), b"1".to_vec());
-    old.checkpoint().unwrap();
-    drop(old);
-    let content = BTreeMap::from([("a".to_owned(), "1".to_owned())]);
-    assert_eq!(all(&Kv::open(&path).unwrap().read(), "", "z"), content);
-}
-
 /// Checks that after a crash, the map is in the state of the last checkpoint. Also checks that
 /// later changes of the map do not affect a view.
 #[test]

@@ -9,10 +9,10 @@ use std::io;
 
 use super::placed::Ledger;
 use super::{
-    CheckedData, LEDGER, NODE, Notice, PARENT, REGION, REPLICAS, SESSION, SESSION_BY_AGE, YOUNG,
-    bounds_of, data_key, decode, encode, key_of,
+    LEDGER, NODE, PARENT, REGION, REPLICAS, SESSION, SESSION_BY_AGE, YOUNG, bounds_of, data_key,
+    decode, encode, key_of,
 };
-use crate::command::{Command, Outcome, Session, Write};
+use crate::command::{Command, Message, Outcome, Session, Write};
 use crate::kv::Layers;
 use crate::region::{KeyRange, Region, RegionId};
 
@@ -26,19 +26,19 @@ const MAX_CURRENT: usize = 4 << 10;
 
 /// The last write of a client, and its result.
 #[derive(serde::Serialize, serde::Deserialize)]
-struct LastWrite {
+pub(super) struct LastWrite {
     sequence: u64,
     outcome: Outcome,
     /// The position of this write among all writes with a sequence number that the region has
     /// applied. The first write has the position 0, so the oldest write has the lowest `age`.
-    age: u64,
+    pub(super) age: u64,
 }
 
-fn session_key(id: RegionId, client: &str) -> Vec<u8> {
+pub(super) fn session_key(id: RegionId, client: &str) -> Vec<u8> {
     [&key_of(SESSION, id), client.as_bytes()].concat()
 }
 
-fn age_key(id: RegionId, age: u64) -> Vec<u8> {
+pub(super) fn age_key(id: RegionId, age: u64) -> Vec<u8> {
     [&key_of(SESSION_BY_AGE, id)[..], &age.to_be_bytes()].concat()
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Changing<'a> {
     is_unopened: bool,
     /// Only a placed region has a ledger.
     ledger: Option<Ledger>,
-    pub(super) notices: Vec<Notice>,
+    pub(super) notices: Vec<Message>,
     has_split: bool,
     oldest: u64,
 }
@@ -123,13 +123,9 @@ impl<'a> Changing<'a> {
                 self.region.held_by.take_if(|held| *held == backup);
                 Ok(Outcome::Done)
             }
-            Some(Command::Compare(id)) => {
-                let data = CheckedData::of(self.layers, &self.region.range);
-                self.notices.push(Notice::Compare(id, Box::new(data)));
-                Ok(Outcome::Done)
-            }
+            Some(Command::Compare(_)) => Ok(Outcome::Done),
             Some(Command::Tell(message)) => {
-                self.notices.push(Notice::Told(message));
+                self.notices.push(message);
                 Ok(Outcome::Done)
             }
             Some(Command::Place(replicas)) => {

@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Cursor, Read};
 use std::ops::Bound;
 
-use almadia_store_front::keys::Pair;
-
 use super::{
     Bounds, NODE, PARENT, POSITION, REGION, REPLICAS, SESSION, SESSION_BY_AGE, State, YOUNG,
     bounds_of, data_bounds, decode, key_of, region_of,
 };
+use crate::keys::Pair;
 use crate::kv::{Filling, Layers, Records};
 use crate::region::{Region, RegionId, gaps};
 

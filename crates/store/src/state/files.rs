@@ -21,15 +21,14 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::placed::needed_bounds;
 use super::{
-    Answer, Export, INTENT, Notice, POSITION, Question, RegionMachine, State, data_key, decode,
-    key_of, read_pair,
+    Answer, Export, INTENT, POSITION, Question, RegionMachine, State, data_key, decode, key_of,
+    read_pair,
 };
+use crate::command::Message;
 use crate::command::Reply;
 use crate::kv::{Damaged, Kv, remove_files};
 use crate::region::RegionId;
 
-/// The folder with these files in the directory of a node.
-pub(crate) const FOLDER: &str = "regions";
 /// The cache of each file, in bytes. A node can have thousands of them, and the operating system
 /// caches them too.
 const CACHE_BYTES: usize = 1 << 20;
@@ -39,7 +38,7 @@ pub(crate) struct RegionFiles {
     folder: PathBuf,
     /// The file of the regions on all nodes, which each comparison also checks.
     pub(crate) shared: OnceLock<Weak<State>>,
-    notices: UnboundedSender<Notice>,
+    notices: UnboundedSender<Message>,
     /// The open files, by the ids of their groups.
     open: Mutex<BTreeMap<u64, (RegionId, Arc<State>)>>,
     /// The damaged replicas that a recovery has stopped, by the ids of their groups.
@@ -60,7 +59,7 @@ impl State {
 }
 
 impl RegionFiles {
-    pub(crate) fn new(folder: PathBuf, notices: UnboundedSender<Notice>) -> Arc<Self> {
+    pub(crate) fn new(folder: PathBuf, notices: UnboundedSender<Message>) -> Arc<Self> {
         Arc::new(Self {
             folder,
             shared: OnceLock::new(),

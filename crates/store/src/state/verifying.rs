@@ -12,7 +12,7 @@ use crate::region::{KeyRange, Region, RegionId};
 
 /// Reads records from the disk, and then returns the data. The data itself can come from memory,
 /// and miss what a restart finds.
-pub(crate) struct CheckedData {
+pub(super) struct CheckedData {
     /// The files that must first leave the cache of the system.
     cached: Vec<Arc<State>>,
     unchecked: Vec<(Arc<State>, Bounds)>,

@@ -3,8 +3,8 @@
 //! Owns the actions of the user and their times. To show an earlier time, the demo restores the
 //! last saved state before that time, and repeats the run from there.
 
-use super::scenario::SCENARIOS;
-use super::world::{Action, World};
+use super::scenario::{Action, SCENARIOS};
+use super::world::World;
 
 /// The time between two saved states, in units of simulated time.
 const COPIES: u32 = 250;

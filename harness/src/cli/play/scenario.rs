@@ -3,9 +3,7 @@
 //! Owns the actions of each scenario, and the conditions that start them. The reactions of the
 //! nodes are not prepared, because the demo runs real nodes.
 
-use almadia::RoleKind;
-
-use super::world::{Action, World};
+use serde::Deserialize;
 
 /// A prepared scenario, which the user can select on the page.
 #[derive(Debug)]
@@ -39,7 +37,7 @@ pub(super) enum When {
 /// carried out.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
-    when: When,
+    pub(super) when: When,
     pub(super) text: &'static str,
     pub(super) actions: Vec<Action>,
 }
@@ -51,17 +49,6 @@ impl Step {
             when,
             text,
             actions,
-        }
-    }
-
-    pub(super) fn is_due(&self, world: &World, last: u32) -> bool {
-        match self.when {
-            When::After(time) => world.time >= last + time,
-            When::Leads(place) => {
-                let node = world.places[place].node();
-                node.is_some_and(|node| node.role() == RoleKind::Leader)
-            }
-            When::Has(place, count) => world.places[place].entries().len() as u64 >= count,
         }
     }
 }
@@ -224,3 +211,25 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         steps: joint_change,
     },
 ];
+
+/// An action of the user or of a scenario. `place` is the index of a node in `World::places`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum Action {
+    /// Starts a stopped node.
+    Start { place: usize },
+    /// Stops a node. The node keeps the data on its disk.
+    Stop { place: usize },
+    /// Replaces a node by a new node with an empty disk and a new id.
+    Wipe { place: usize },
+    /// Moves a node to one side of a network partition. Nodes can reach each other only if they are
+    /// on the same side.
+    Move { place: usize, side: u8 },
+    /// Makes a node start an election immediately.
+    Campaign { place: usize },
+    /// Proposes a value on the leader.
+    Propose { value: String },
+    /// Adds and removes voters. Both lists contain ids of nodes, which can differ from their
+    /// indexes in `World::places`.
+    Members { add: Vec<u64>, remove: Vec<u64> },
+}

@@ -9,9 +9,9 @@ use almadia::{
     MembershipChange, Message, NodeId, RawNode, ReadState, RoleKind, Snapshot, SnapshotStatus,
     StepError, Storage, StorageError, Term,
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use super::scenario::{Scenario, Step};
+use super::scenario::{Action, Scenario, Step, When};
 
 /// The number of nodes in the demo.
 pub(super) const PLACES: usize = 5;
@@ -24,28 +24,6 @@ const TRAVEL: [u32; 2] = [14, 22];
 const MAX_VALUE: usize = 12;
 /// The maximum number of notes on the page. If there are more, the oldest notes are removed.
 const NOTES: usize = 30;
-
-/// An action of the user or of a scenario. `place` is the index of a node in `World::places`.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
-pub(super) enum Action {
-    /// Starts a stopped node.
-    Start { place: usize },
-    /// Stops a node. The node keeps the data on its disk.
-    Stop { place: usize },
-    /// Replaces a node by a new node with an empty disk and a new id.
-    Wipe { place: usize },
-    /// Moves a node to one side of a network partition. Nodes can reach each other only if they are
-    /// on the same side.
-    Move { place: usize, side: u8 },
-    /// Makes a node start an election immediately.
-    Campaign { place: usize },
-    /// Proposes a value on the leader.
-    Propose { value: String },
-    /// Adds and removes voters. Both lists contain ids of nodes, which can differ from their
-    /// indexes in `World::places`.
-    Members { add: Vec<u64>, remove: Vec<u64> },
-}
 
 /// An event that the page reports to the user, with its time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -215,6 +193,19 @@ impl Place {
     fn stop(&mut self) {
         if let Life::Up(node) = &self.life {
             self.life = Life::Down(Box::new(node.storage().clone()));
+        }
+    }
+}
+
+impl Step {
+    fn is_due(&self, world: &World, last: u32) -> bool {
+        match self.when {
+            When::After(time) => world.time >= last + time,
+            When::Leads(place) => {
+                let node = world.places[place].node();
+                node.is_some_and(|node| node.role() == RoleKind::Leader)
+            }
+            When::Has(place, count) => world.places[place].entries().len() as u64 >= count,
         }
     }
 }

@@ -17,8 +17,8 @@ use super::{Claim, Effect, Input, Life, Machine, Place, Process, log_of};
 use crate::checker::{check_applied_change, check_uncommitted_changes, is_covered};
 use crate::disk::Write;
 use crate::model::preset::{DiskKind, Preset};
-use crate::node::Batch;
-use crate::scenario::panic_text;
+use crate::output::Batch;
+use crate::panics::panic_text;
 use crate::state_machine::StateMachine;
 use crate::violation::ViolationKind;
 

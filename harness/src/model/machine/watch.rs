@@ -7,8 +7,7 @@
 
 use almadia::{LogIndex, MemStorage, NodeId, RawNode, RoleKind, Term};
 
-use super::Machine;
-use crate::model::history::has_quorum;
+use super::{Machine, has_quorum};
 use crate::violation::ViolationKind;
 
 type Checked = Result<(), ViolationKind>;

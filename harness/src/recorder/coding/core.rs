@@ -17,7 +17,7 @@ use almadia::{
 use thiserror::Error;
 
 use super::{Coded, Malformed, Reader, Writer, coded_enum, coded_struct, encode_list};
-use crate::recorder::lenient::{self, LenientSettings};
+use crate::recorder::lenient_settings::{LAST_LENIENT_VERSION, LenientSettings};
 
 impl Coded for NodeId {
     fn encode(&self, out: &mut Writer) {
@@ -277,7 +277,7 @@ macro_rules! coded_config {
                 builder = builder.incarnation(incarnation);
             }
             let mut applied = LogId::ZERO;
-            $(if stringify!($field) == "seed" && from.1 <= lenient::LAST_VERSION {
+            $(if stringify!($field) == "seed" && from.1 <= LAST_LENIENT_VERSION {
                 applied = Coded::decode(from)?;
             }
             if from.has_setting(stringify!($field)) {
@@ -295,7 +295,7 @@ pub(in crate::recorder) fn decode_settings(
 ) -> Result<(Config, Option<LenientSettings>), Malformed> {
     let invalid = |_| Malformed("the settings are invalid");
     let (mut builder, applied) = decode_fields(from)?;
-    if from.1 <= lenient::LAST_VERSION {
+    if from.1 <= LAST_LENIENT_VERSION {
         let halts_behind_log = from.1 == 8 && bool::decode(from)?;
         let settings = LenientSettings::new(builder, applied, halts_behind_log).map_err(invalid)?;
         let config = settings.config(applied, ConfState::default());

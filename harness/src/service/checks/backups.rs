@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{CallId, View};
+use super::View;
 use crate::service::history::Point;
+use crate::service::record::CallId;
 
 /// Knows which writes had returned before which other ones began. Calls get rising numbers when
 /// they begin.

@@ -8,11 +8,13 @@ use almadia_host::{PlacementError, WriteError};
 use super::causes::{Causes, is_closed, is_stopping, is_undisturbed};
 use super::ledger::Ledger;
 use super::recoveries::recovery_epoch;
-use super::{Attempt, CallId, Replicas, View, running_replicas};
-use crate::service::cluster::{Machine, name};
+use super::{Replicas, View, running_replicas};
+use crate::service::cluster::Machine;
 use crate::service::code::{ProgramBug, Sort, Upgrade};
 use crate::service::history::{Before, Point};
 use crate::service::operator::CATALOG;
+use crate::service::record::{Attempt, CallId, Split};
+use crate::service::units::name;
 
 #[derive(Default)]
 pub(crate) struct Calls {
@@ -44,17 +46,6 @@ struct Begun {
     /// The number of the recoveries of its group that the catalog of its host had. It is 0 while no
     /// host is left behind.
     recoveries: u64,
-}
-
-/// A split that was requested.
-pub(crate) struct Split {
-    pub(crate) parent: u64,
-    /// The name of the child.
-    pub(crate) name: String,
-    /// The numbers of the two commands.
-    pub(crate) numbers: [u64; 2],
-    /// Whether its call has returned `SplitAborted`.
-    pub(crate) is_aborted: bool,
 }
 
 /// Returns whether the result of a service shows that its command was applied, and was not taken

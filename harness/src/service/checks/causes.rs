@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 
 use almadia_host::{BackupError, State, WriteError};
 
-use super::{Record, View};
-use crate::service::cluster::{FIRST, Presence, name};
+use super::View;
+use crate::service::cluster::Presence;
 use crate::service::code::Upgrade;
 use crate::service::operator::CATALOG;
+use crate::service::record::Record;
+use crate::service::units::{FIRST, name};
 
 /// The cluster when it has last healed.
 #[derive(Default)]

@@ -9,10 +9,11 @@ use almadia::{ConfState, NodeId};
 use almadia_host::{PlacementError, RecoveryError, State};
 
 use super::causes::{Causes, is_stopping, is_unhealthy, runs};
-use super::{Attempt, Replicas, View, running_replicas};
-use crate::service::cluster::{FIRST, Time, name};
+use super::{Replicas, View, running_replicas};
 use crate::service::faults::RECONNECTION_TIME;
 use crate::service::operator::has_outside_cause;
+use crate::service::record::Attempt;
+use crate::service::units::{FIRST, Time, name};
 
 /// The recoveries since the cluster has last healed. They have a group as their key, or `None` for
 /// the cluster.

@@ -4,10 +4,10 @@ use almadia_host::host_engine::{CheckKind, ServiceSchedule};
 use almadia_host::{Notice, Problem, Status};
 
 use super::{View, running_replicas};
-use crate::service::background_clients::BACKGROUND_CALL;
-use crate::service::cluster::{FIRST, Handle, MILLISECOND, SECOND, name};
+use crate::service::cluster::Handle;
 use crate::service::code::{Code, Observed, Sort};
 use crate::service::history::ADVICE;
+use crate::service::units::{BACKGROUND_CALL, FIRST, MILLISECOND, SECOND, name};
 
 /// The default of `max_clock_offset`, and the error that the drift of the clocks adds to the
 /// estimates of a leader, in milliseconds.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use almadia_host::Finding;
 
 use super::{Replicas, View, shortfall};
-use crate::service::cluster::{FIRST, SECOND, Time, name};
+use crate::service::units::{FIRST, SECOND, Time, name};
 
 /// Hosts have to notice each problem within this time. The longest one that they state is five
 /// election timeouts.

@@ -9,10 +9,10 @@ use almadia_host::{
 use super::View;
 use super::causes::{Causes, has_broken};
 use super::healing::MAX_OFFSET;
-use crate::service::cluster::{FIRST, SECOND, name};
 use crate::service::code::{PANIC, Upgrade};
 use crate::service::history::ADVICE;
 use crate::service::totals::Totals;
+use crate::service::units::{FIRST, SECOND, name};
 
 /// The space in the log with which one group gets its replicas back: entries, also in the catalog,
 /// and their share of new files.

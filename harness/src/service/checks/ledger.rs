@@ -13,11 +13,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use almadia::{EntriesRequest, LogId, LogIndex, Purpose, Term};
 use almadia_host::host_engine::AwakeReplica;
 
+use super::View;
 use super::decisions::Decisions;
 use super::recoveries::recovery_epoch;
-use super::{CallId, View};
-use crate::service::cluster::{Machine, name};
+use crate::service::cluster::Machine;
 use crate::service::operator::CATALOG;
+use crate::service::record::CallId;
+use crate::service::units::name;
 
 /// The groups by their [clusters and fences](AwakeReplica::cluster_and_fence) and their ids. After
 /// a recovery of the cluster, a group without any copy begins again.

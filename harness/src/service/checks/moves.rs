@@ -7,7 +7,7 @@ use almadia::ConfState;
 
 use super::View;
 use super::causes::{Causes, has_had_room, has_run, is_undisturbed, is_unhealthy, may_be_old};
-use crate::service::cluster::{SECOND, Time, name};
+use crate::service::units::{SECOND, Time, name};
 
 /// The time within which an undisturbed planner commits a decision.
 const PLAN_TIME: Time = 2 * SECOND;

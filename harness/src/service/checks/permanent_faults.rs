@@ -3,8 +3,8 @@
 use almadia::NodeId;
 
 use super::{Replicas, View};
-use crate::service::cluster::{FIRST, name};
 use crate::service::faults::{Fault, Hit};
+use crate::service::units::{FIRST, name};
 
 /// Returns what the cluster still has to achieve in spite of these faults.
 ///

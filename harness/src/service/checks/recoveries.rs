@@ -9,11 +9,13 @@ use almadia::{EntriesRequest, LogIndex, Payload, Purpose, Term};
 use almadia_host::PlacementError;
 use almadia_host::log::{GroupId, GroupLog, Log, Options};
 
-use super::{CallId, View, running_replicas};
-use crate::service::cluster::{FIRST, Machine, SECOND, Time, name};
+use super::{View, running_replicas};
+use crate::service::cluster::Machine;
 use crate::service::code::contains_command;
 use crate::service::history::{Floor, Order, Point};
 use crate::service::operator::CATALOG;
+use crate::service::record::CallId;
+use crate::service::units::{FIRST, SECOND, Time, name};
 use crate::storage::SimDisk;
 
 /// The time within which a host that was declared lost has to notice a remaining one.

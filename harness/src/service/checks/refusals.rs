@@ -5,24 +5,11 @@ use almadia_host::host_engine::ListedGroup;
 
 use super::View;
 use super::causes::{Causes, has_broken, has_old_program, is_closed, is_stopping};
-use crate::service::cluster::{FIRST, name};
 use crate::service::code::COPY;
-
-/// A call of placement.
-pub(crate) struct Attempt {
-    pub(crate) kind: &'static str,
-    /// The machine of the caller.
-    pub(crate) at: usize,
-    /// The name of the group, or an empty text.
-    pub(crate) group: String,
-}
+use crate::service::record::Attempt;
+use crate::service::units::{FIRST, name};
 
 impl Attempt {
-    pub(crate) fn new(kind: &'static str, at: usize, group: &str) -> Self {
-        let group = group.to_owned();
-        Self { kind, at, group }
-    }
-
     /// Accepts only the errors that faults and other calls can cause.
     pub(super) fn check(&self, view: View<'_, '_>, causes: &Causes, error: &PlacementError) {
         let Self { kind, at, group } = self;

@@ -8,9 +8,11 @@ use almadia_host::host_engine::{PlacedReplica, situation};
 
 use super::moves::{Moves, Step};
 use super::{View, describe};
-use crate::service::cluster::{Cluster, name};
-use crate::service::code::{KindCall, Sort};
+use crate::service::cluster::Cluster;
+use crate::service::code::Sort;
+use crate::service::history::KindCall;
 use crate::service::totals::Totals;
+use crate::service::units::name;
 
 /// A group and one of its replicas.
 type Key = (u64, u64);

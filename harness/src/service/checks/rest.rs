@@ -7,8 +7,9 @@ use almadia_host::{GroupReport, PlacementReport};
 
 use super::balance::{check_balance, outdated};
 use super::healing::of_schedule;
-use super::{Checks, Replicas, Split, View, running_replicas};
-use crate::service::cluster::{FIRST, name};
+use super::{Checks, Replicas, View, running_replicas};
+use crate::service::record::Split;
+use crate::service::units::{FIRST, name};
 
 /// Returns why placement is not at rest.
 pub(crate) fn find_unsettled(view: View<'_, '_>, replicas: &Replicas) -> Option<String> {

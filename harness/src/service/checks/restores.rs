@@ -7,7 +7,7 @@ use almadia_host::BackupError;
 
 use super::causes::{Causes, is_stopping};
 use super::{Replicas, View, describe};
-use crate::service::cluster::FIRST;
+use crate::service::units::FIRST;
 
 /// The last restore of the cluster. The operator repeats it on further hosts, and such a call can
 /// come too early or too late.

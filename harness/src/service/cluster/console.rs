@@ -3,7 +3,7 @@
 //!
 //! A [`Console`] hides the cluster, so these parts can see neither disks nor engines nor faults.
 
-use almadia_host::BackupFile;
+use almadia_host::{BackupFile, PlacementError};
 use std::any::Any;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,18 +16,17 @@ use almadia_host::{OpenError, ReplicaError};
 use bytes::Bytes;
 
 use super::handle::{Handle, PlacedHandle};
-use super::network::Time;
-use super::process::Call;
-use super::{Cluster, ClusterConfig, FIRST, name};
+use super::{Cluster, ClusterConfig};
 use crate::Dice;
-use crate::service::background_clients::BackgroundClients;
-use crate::service::checks::Record;
+use crate::service::client_memory::BackgroundClients;
 use crate::service::code::{Code, Observed, ProgramBug, Sort, Upgrade, encode};
 use crate::service::history::{History, Point};
-use crate::service::operator::Operator;
+use crate::service::record::{Attempt, Record};
 use crate::service::totals::Totals;
+use crate::service::units::{FIRST, Time, name};
 
-type Reaction = Box<dyn FnOnce(&mut Operator, &mut Console<'_, '_>)>;
+/// It receives the operator, whose type the cluster does not know.
+type Reaction = Box<dyn FnOnce(&mut dyn Any, &mut Console<'_, '_>)>;
 
 /// Something that the world has to pass on.
 pub(crate) enum Signal {
@@ -41,8 +40,8 @@ pub(crate) enum Signal {
 }
 
 impl Signal {
-    pub(crate) fn then(then: impl FnOnce(&mut Operator, &mut Console<'_, '_>) + 'static) -> Self {
-        Self::Then(Box::new(then))
+    pub(crate) const fn refusal(attempt: Attempt, error: PlacementError) -> Self {
+        Self::Record(Record::Refused(attempt, error))
     }
 }
 
@@ -425,3 +424,5 @@ impl<'c, 'a> Console<'c, 'a> {
         (number, command)
     }
 }
+
+pub(crate) type Call = Pin<Box<dyn Future<Output = Signal>>>;

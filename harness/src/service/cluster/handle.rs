@@ -11,9 +11,9 @@ use almadia_host::{
 };
 use bytes::Bytes;
 
-use super::network::Time;
 use crate::service::code::{Observed, Request, Response, Sort, Wrapped};
 use crate::service::history::Point;
+use crate::service::units::Time;
 
 /// A value whose type depends on whether its state machine has a disk.
 #[derive(Clone, Debug)]

@@ -10,40 +10,18 @@ use almadia_host::host_engine::{
 };
 
 use super::console::Signal;
-use super::network::{MILLISECOND, ProcessId, SECOND, Time};
-use super::process::Running;
-use super::{Cluster, ScheduledEvent, name};
-use crate::service::checks::Record;
+use super::network::ProcessId;
+use super::process::{JobQueue, Work};
+use super::{Cluster, ScheduledEvent};
 use crate::service::code::{Crashing, FaultInjector, Hook};
+use crate::service::record::Record;
+use crate::service::units::{MILLISECOND, SECOND, Time, name};
 use crate::storage::Place;
-
-/// Jobs that run in their order. Each background job has a queue of its own, with a number.
-pub(super) type JobQueue = (Queue, u64);
 
 /// The system adds this time to each sleep.
 const SLEEP_DELAY: Time = 50;
 /// The time for which a rival keeps the processor.
 const TIME_SLICE: Time = 4 * MILLISECOND;
-
-pub(super) enum Work {
-    Job(Job),
-    /// The rest of a job that hangs in this call of this group: the events that it has not sent
-    /// yet.
-    Hung((Hook, u64), Vec<Event>),
-    /// The rest of a job on a machine with a finite speed: its next event or its end, and the time
-    /// of that.
-    Slow(Time, Option<Event>),
-}
-
-/// What an engine has done.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Activity {
-    /// The number of waits in which it has polled.
-    pub(crate) polls: u64,
-    /// The number of pauses for further events.
-    pub(crate) pauses: u64,
-    pub(crate) log_jobs: u64,
-}
 
 /// The surroundings of a job. The clock advances between its calls, as if the job took some time.
 struct Context<'a> {
@@ -97,17 +75,6 @@ impl Context<'_> {
                 .map(|call| Work::Hung(call, self.withheld.take())),
         );
         rest
-    }
-}
-
-impl Running {
-    /// Returns the number of queues that have a job, and so need a thread.
-    pub(crate) fn job_count(&self) -> usize {
-        self.jobs.len()
-    }
-
-    pub(crate) fn is_copying(&self) -> bool {
-        self.jobs.contains_key(&(Queue::Copy, 0))
     }
 }
 

@@ -10,10 +10,10 @@ use almadia_host::HostBuilder;
 use almadia_host::host_engine::Limits;
 use almadia_host::log::Files;
 
-use super::network::{MILLISECOND, SECOND, Time};
 use super::process::Running;
 use crate::Dice;
 use crate::service::code::{Defect, FailureMode, FaultInjector, Hook, Sort, Upgrade};
+use crate::service::units::{MILLISECOND, SECOND, Time};
 use crate::storage::{Place, SimDisk};
 
 /// The limit of the logs in most runs, in bytes. The minimum of the builder would make runs much

@@ -11,13 +11,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::Dice;
 use crate::service::totals::fingerprint;
-
-/// A time of the world in microseconds.
-pub(crate) type Time = u64;
-pub(crate) const MILLISECOND: Time = 1000;
-pub(crate) const SECOND: Time = 1000 * MILLISECOND;
-/// The end of a fault that does not end by itself.
-pub(crate) const FOREVER: Time = Time::MAX / 2;
+use crate::service::units::{MILLISECOND, SECOND, Time};
 
 /// The size of the buffers of the system, in bytes. A stream that is closed loses what does not fit
 /// into them.

@@ -1,29 +1,28 @@
 //! The process of a host: its start, its callers, and its end.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use almadia_host::host_engine::{self, AnyFiles, Engine, Features, Mailbox, Replica, Settings};
+use almadia_host::host_engine::{Event, Job, Queue};
 use almadia_host::{Divergence, Host, OpenError, ReplicaError, Replicated};
 
-use super::console::{Application, Signal};
+use super::console::{Application, Call, Signal};
 use super::disk::Unreliable;
 use super::handle::{Either, either, wrapped};
-use super::jobs::{Activity, JobQueue, Work};
-use super::network::{ProcessId, SECOND, Time};
-use super::{Cluster, EQUAL_TIMERS, FIRST, SCRUB_RATE, name};
-use crate::service::checks::Record;
+use super::network::ProcessId;
+use super::{Cluster, EQUAL_TIMERS, SCRUB_RATE};
 use crate::service::code::{
-    Code, Costly, Observed, ProgramBug, Sort, StateMachineFactory, Upgrade, Wrapped,
+    Code, Costly, Hook, Observed, ProgramBug, Sort, StateMachineFactory, Upgrade, Wrapped,
 };
 use crate::service::history::Point;
+use crate::service::record::Record;
+use crate::service::units::{FIRST, SECOND, Time, name};
 use crate::storage::{Place, SimDisk};
 
-pub(crate) type Call = Pin<Box<dyn Future<Output = Signal>>>;
 type Started = Either<host_engine::Started<Wrapped<false>>, host_engine::Started<Wrapped<true>>>;
 
 struct Woken(AtomicBool);
@@ -464,5 +463,39 @@ impl Cluster<'_> {
         self.wipe(at);
         self.machines[at].starts_at = None;
         self.machines[at].may_form &= !self.config.has_formed;
+    }
+}
+
+/// Jobs that run in their order. Each background job has a queue of its own, with a number.
+pub(super) type JobQueue = (Queue, u64);
+
+pub(super) enum Work {
+    Job(Job),
+    /// The rest of a job that hangs in this call of this group: the events that it has not sent
+    /// yet.
+    Hung((Hook, u64), Vec<Event>),
+    /// The rest of a job on a machine with a finite speed: its next event or its end, and the time
+    /// of that.
+    Slow(Time, Option<Event>),
+}
+
+/// What an engine has done.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Activity {
+    /// The number of waits in which it has polled.
+    pub(crate) polls: u64,
+    /// The number of pauses for further events.
+    pub(crate) pauses: u64,
+    pub(crate) log_jobs: u64,
+}
+
+impl Running {
+    /// Returns the number of queues that have a job, and so need a thread.
+    pub(crate) fn job_count(&self) -> usize {
+        self.jobs.len()
+    }
+
+    pub(crate) fn is_copying(&self) -> bool {
+        self.jobs.contains_key(&(Queue::Copy, 0))
     }
 }

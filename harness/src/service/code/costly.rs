@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{FaultInjector, Sort, Subject};
-use crate::service::cluster::{FIRST, Time};
+use crate::service::units::{FIRST, Time};
 
 /// The fixed time of a batch of commands, by the name of the group. The first group has the empty
 /// name.

@@ -14,18 +14,10 @@ use super::ledger::{FIRST_SUM, HAS_OUTBOX};
 use super::observed::{Observed, Wrapped};
 use super::subject::Subject;
 use super::{PlacedProgram, Program, Sort, Upgrade};
-use crate::service::history::History;
+use crate::service::history::{History, KindCall};
 
 /// The names of the groups that begin with a copy of another one start with this.
 pub(crate) const COPY: &str = "copy";
-
-/// A call of a kind.
-pub(crate) struct KindCall {
-    pub(crate) machine: usize,
-    pub(crate) directory: u64,
-    pub(crate) group: GroupInfo,
-    pub(crate) is_removal: bool,
-}
 
 #[derive(Clone)]
 pub(crate) struct StateMachineFactory {

@@ -8,15 +8,12 @@ use almadia::LogIndex;
 use almadia_host::{EventStore, Feed};
 
 use super::observed::{Observed, Wrapped};
-use crate::service::history::{Point, Step};
+use crate::service::history::{Change, Point, Step};
 
 /// The number of the commands whose events a state machine keeps.
 pub(crate) const KEPT_COMMANDS: usize = 100;
 /// The error of a state machine with a wrong program, which is ahead of the history.
 pub(crate) const UNRECORDED: &str = "the history lacks this state";
-
-/// The state after a command, and the number of the later events of this command.
-pub(crate) type Change = (Point, u64);
 
 /// Returns the events of the command that has led to a state.
 pub(crate) fn changes_of(after: Point) -> impl Iterator<Item = Change> {

@@ -14,7 +14,7 @@ use almadia_host::host_engine::ServiceSchedule;
 
 use super::ledger::{MACHINE, PROGRAM_BUG, ProgramBug};
 use super::speed::Speed;
-use crate::service::cluster::Time;
+use crate::service::units::Time;
 use crate::storage::SimDisk;
 
 /// The message of each panic that a defect causes.

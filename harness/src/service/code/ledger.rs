@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::Dice;
-use crate::service::cluster::{MILLISECOND, SECOND, Time};
+use crate::service::units::{MILLISECOND, SECOND, Time};
 
 /// How the program on the current host deviates from the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

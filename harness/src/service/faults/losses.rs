@@ -2,7 +2,8 @@
 
 use super::{Fault, Faults};
 use crate::Dice;
-use crate::service::cluster::{Cluster, SECOND, name};
+use crate::service::cluster::Cluster;
+use crate::service::units::{SECOND, name};
 use crate::storage::SimDisk;
 
 /// The losses of one directory, with one entry for each share of their chance.

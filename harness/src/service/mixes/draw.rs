@@ -4,7 +4,7 @@ use super::model::{Model, largest, seconds};
 use super::verdict::MAX_LIGHT_LOAD;
 use super::{CallSort, Caller, Group, HOSTS, Mix, Pace};
 use crate::Dice;
-use crate::service::cluster::{MILLISECOND, SECOND, Time};
+use crate::service::units::{MILLISECOND, SECOND, Time};
 
 /// The limit of the rate of a caller keeps the runs cheap.
 const MAX_RATE: f64 = 120.0;

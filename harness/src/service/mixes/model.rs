@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{CallSort, Caller, HOSTS, Mix, Pace};
-use crate::service::cluster::{MILLISECOND, SECOND, Time, name};
+use crate::service::units::{MILLISECOND, SECOND, Time, name};
 
 /// The headers of a command or of an answer, and the size of a request or of an acknowledgement.
 const MESSAGE_BYTES: u64 = 150;

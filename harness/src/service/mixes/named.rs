@@ -1,7 +1,7 @@
 //! The fixed mixes. The host `a` leads all their groups.
 
 use super::{CallSort, Caller, Disturbance, Group, HOSTS, Mix, NamedMix, Pace};
-use crate::service::cluster::{MILLISECOND, SECOND, Time};
+use crate::service::units::{MILLISECOND, SECOND, Time};
 
 macro_rules! mixes {
     ($($name:ident,)*) => {

@@ -14,12 +14,11 @@ use super::tasks::{Call, Outcome, Tasks};
 use super::{CallSort, Caller, Disturbance, HOSTS, Mix, Pace};
 use crate::Dice;
 use crate::service::Totals;
-use crate::service::cluster::{
-    Cluster, ClusterConfig, FIRST, Handle, MILLISECOND, SECOND, Time, either, name,
-};
+use crate::service::cluster::{Cluster, ClusterConfig, Handle, either};
 use crate::service::code::{
     AnyCostly, Code, CommitTimes, Costly, CostlyCommand, InstantHandler, Sort, encode,
 };
+use crate::service::units::{FIRST, MILLISECOND, SECOND, Time, name};
 
 const WARM_UP: Time = 20 * SECOND;
 /// The pause of a closed loop after an error.

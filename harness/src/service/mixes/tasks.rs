@@ -9,8 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-use crate::service::cluster::{Cluster, Time};
+use crate::service::cluster::Cluster;
 use crate::service::code::FaultInjector;
+use crate::service::units::Time;
 
 pub(super) type Call = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 /// The numbers of the woken tasks, with their delays.

@@ -6,7 +6,7 @@ use std::fmt;
 use super::model::{Costs, LOOP_PERIOD, Model, Resource, largest, seconds};
 use super::run::{Counts, Measured};
 use super::{CallSort, Mix, Pace};
-use crate::service::cluster::{MILLISECOND, SECOND, Time};
+use crate::service::units::{MILLISECOND, SECOND, Time};
 
 /// The part of its fair share that each caller must get.
 const MIN_SHARE: f64 = 0.6;

@@ -8,10 +8,11 @@ use almadia_host::host_engine::{Archive, Source};
 use almadia_host::{BackupFile, BackupSummary, GroupBackup, ReplicaError};
 
 use super::Operator;
-use crate::service::checks::{CallId, Record};
-use crate::service::cluster::{Console, FIRST, Signal, name};
+use crate::service::cluster::Console;
 use crate::service::code::Sort;
 use crate::service::history::Point;
+use crate::service::record::{CallId, Record};
+use crate::service::units::{FIRST, name};
 
 /// A complete backup, with the sort and the state of each group.
 pub(crate) struct ClusterBackup {
@@ -58,7 +59,7 @@ impl Operator {
         console.call(at, ("back up cluster", 0), async move {
             let mut content = Vec::new();
             let result = host.back_up_cluster(&mut content, is_partial).await;
-            Signal::then(move |operator, console| match result {
+            Operator::then(move |operator, console| match result {
                 Ok(summary) => operator.cluster_backed_up(console, &calls, summary, content),
                 Err(error) => console.record(Record::BackupFailed(at, error)),
             })

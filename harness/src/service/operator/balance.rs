@@ -1,20 +1,10 @@
-//! The operator turns balancing on and off, and counts the moves for it.
-
-use almadia_host::{MoveReason, PlacementReport};
+//! The operator turns balancing on and off.
 
 use super::Operator;
 use super::placed::{ask, on_success};
-use crate::service::checks::Attempt;
-use crate::service::cluster::{Console, name};
-
-pub(super) fn count_moves(console: &mut Console<'_, '_>, report: &PlacementReport) {
-    let totals = console.totals();
-    for moving in report.groups.iter().filter_map(|it| it.moving.as_ref()) {
-        totals.size_moves += u64::from(moving.reason == MoveReason::Size);
-        totals.load_moves += u64::from(moving.reason == MoveReason::Load);
-        totals.space_moves += u64::from(moving.reason == MoveReason::Space);
-    }
-}
+use crate::service::cluster::Console;
+use crate::service::record::Attempt;
+use crate::service::units::name;
 
 impl Operator {
     /// The choice stays when the faults end, so a cluster also has to heal without balancing.

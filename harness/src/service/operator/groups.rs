@@ -6,10 +6,12 @@ use std::io::Read;
 use almadia_host::host_engine::situation;
 use almadia_host::{OpenError, ReplicaError, WriteError};
 
-use super::{Operator, Task};
-use crate::service::checks::{CallId, Record};
-use crate::service::cluster::{Console, FIRST, Handle, Presence, SECOND, Signal, Time, name};
+use super::Operator;
+use crate::service::cluster::{Console, Handle, Presence, Signal};
 use crate::service::code::Sort;
+use crate::service::record::{CallId, Record};
+use crate::service::task::Task;
+use crate::service::units::{FIRST, SECOND, Time, name};
 
 /// A further group that the operator wants on all hosts.
 pub(crate) struct Group {
@@ -97,7 +99,7 @@ impl Operator {
         group: u64,
         result: Result<Handle, OpenError>,
     ) -> Signal {
-        Signal::then(move |operator, console| {
+        Operator::then(move |operator, console| {
             let is_unwanted = operator.groups.get(&group).is_none_or(|it| it.is_to_delete);
             let presence = match result {
                 Ok(handle) => Presence::Open(handle),
@@ -153,7 +155,7 @@ impl Operator {
         let host = console.handle(at, FIRST).cloned().expect("the host runs");
         console.call(at, ("close", group), async move {
             let is_closed = host.close_group(group).await.is_ok();
-            Signal::then(move |operator, console| {
+            Operator::then(move |operator, console| {
                 if is_closed && !operator.placed.adopting.contains(&group) {
                     console.record(Record::Closed(at, group));
                 }
@@ -211,7 +213,7 @@ impl Operator {
         };
         console.call(at, ("delete group", group), async move {
             let result = host.delete_group(group).await;
-            Signal::then(move |operator, console| {
+            Operator::then(move |operator, console| {
                 console.note(format_args!(
                     "the deletion of group {group} returns {result:?}"
                 ));
@@ -287,7 +289,7 @@ impl Operator {
             {
                 return Signal::Nothing;
             }
-            Signal::then(move |operator, console| {
+            Operator::then(move |operator, console| {
                 match console.test_backup(group, sort, &content) {
                     Ok(point) => {
                         console.record(Record::BackedUp(call, point));

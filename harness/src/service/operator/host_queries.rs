@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use almadia_host::{Admin, ChecksumReport, ChecksumSource, Placement, PlacementError};
 
 use super::Operator;
-use crate::service::checks::Record;
-use crate::service::cluster::{Console, FIRST, Signal, name};
+use crate::service::cluster::{Console, Signal};
+use crate::service::record::Record;
+use crate::service::units::{FIRST, name};
 
 /// The groups to compare.
 pub(crate) enum Listing {

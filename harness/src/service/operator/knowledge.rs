@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use almadia_host::PlacementReport;
 
-use crate::service::cluster::Time;
 use crate::service::code::Sort;
 use crate::service::plan::Plan;
+use crate::service::units::Time;
 
 #[derive(Clone)]
 pub(crate) struct Known {

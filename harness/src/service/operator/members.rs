@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use almadia_host::host_engine::ListedGroup;
 use almadia_host::{State, Status, WriteError};
 
-use super::{Operator, Procedure, Task};
-use crate::service::checks::Record;
-use crate::service::cluster::{Console, FIRST, Handle, Signal, name};
+use super::{Operator, Procedure};
+use crate::service::cluster::{Console, Handle, Signal};
+use crate::service::record::Record;
+use crate::service::task::Task;
+use crate::service::units::{FIRST, name};
 
 /// The name of a member whose host never runs.
 const GHOST: &str = "ghost";
@@ -261,7 +263,7 @@ impl Operator {
                 }
                 console.call(at, what, async move {
                     let result = change.call(host).await;
-                    Signal::then(move |operator, console| {
+                    Operator::then(move |operator, console| {
                         operator.change_returned(console, at, change.number, result)
                     })
                 });
@@ -338,7 +340,7 @@ impl Operator {
             self.members.remove(&at);
             console.record(Record::Drained(at));
             // The checks first have to see the directory.
-            console.signal(Signal::then(move |_, console| Self::retire(console, at)));
+            console.signal(Operator::then(move |_, console| Self::retire(console, at)));
         }
     }
 

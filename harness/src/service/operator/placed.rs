@@ -1,15 +1,15 @@
 //! The placed groups: the operator creates, moves, splits, copies, adopts, recovers and deletes
 //! them.
 
-use almadia_host::{Placement, PlacementError, PlacementReport, Policy};
+use almadia_host::{MoveReason, Placement, PlacementError, PlacementReport, Policy};
 
+use super::Operator;
 use super::knowledge::{Known, adopted_name};
-use super::{Operator, Task};
-use crate::service::checks::{Attempt, CallId, Record, Split};
-use crate::service::cluster::{
-    Console, Either, FIRST, PlacedHandle, SECOND, Signal, Time, backup_reader, name,
-};
+use crate::service::cluster::{Console, Either, PlacedHandle, Signal, backup_reader};
 use crate::service::code::{COPY, Sort};
+use crate::service::record::{Attempt, CallId, Record, Split};
+use crate::service::task::Task;
+use crate::service::units::{FIRST, SECOND, Time, name};
 
 /// The id of the catalog.
 pub(crate) const CATALOG: u64 = 1 << 52;
@@ -38,7 +38,7 @@ pub(crate) fn find_placed(
                 Ok(handles.borrow_mut().entry(id).or_insert(handle).clone())
             }
             Ok(_) => Err(Signal::Record(Record::OtherGroup(name))),
-            Err(error) => Err(Record::refusal(Attempt::new("find", at, &name), error)),
+            Err(error) => Err(Signal::refusal(Attempt::new("find", at, &name), error)),
         }
     })
 }
@@ -69,18 +69,18 @@ pub(super) fn on_success<T: 'static>(
     result: Result<T, PlacementError>,
     then: impl FnOnce(&mut Operator, &mut Console<'_, '_>, T) + 'static,
 ) -> Signal {
-    Signal::then(move |operator, console| {
+    Operator::then(move |operator, console| {
         operator.placed.expire_report(console.now());
         match result {
             Ok(value) => then(operator, console, value),
-            Err(error) => console.signal(Record::refusal(attempt, error)),
+            Err(error) => console.signal(Signal::refusal(attempt, error)),
         }
     })
 }
 
 /// Passes on the record of a failed call that has changed the catalog.
 fn after_change(record: Record) -> Signal {
-    Signal::then(move |operator, console| {
+    Operator::then(move |operator, console| {
         operator.placed.expire_report(console.now());
         console.record(record);
     })
@@ -135,10 +135,10 @@ impl Operator {
         let since = console.now();
         ask(console, at, ("report", 0), |it| async move {
             match it.report().await {
-                Ok(report) => Signal::then(move |operator, console| {
+                Ok(report) => Operator::then(move |operator, console| {
                     operator.reported(console, at, (report, since))
                 }),
-                Err(error) => Record::refusal(Attempt::new("report", at, ""), error),
+                Err(error) => Signal::refusal(Attempt::new("report", at, ""), error),
             }
         });
     }
@@ -149,7 +149,7 @@ impl Operator {
         at: usize,
         report: (PlacementReport, Time),
     ) {
-        super::balance::count_moves(console, &report.0);
+        count_moves(console, &report.0);
         // The call of an adoption may have ended with its host.
         let listed = report.0.groups.iter();
         self.placed
@@ -231,7 +231,7 @@ impl Operator {
                     .iter()
                     .for_each(|it| drop(it.status()));
                 it.names().await.map_or_else(
-                    |error| Record::refusal(Attempt::new("inspect", at, ""), error),
+                    |error| Signal::refusal(Attempt::new("inspect", at, ""), error),
                     |_| Signal::Nothing,
                 )
             }),
@@ -404,7 +404,7 @@ impl Operator {
         ask(console, at, ("delete", id), |it| async move {
             let result = it.delete(&group).await;
             if let Err(error @ PlacementError::Group(..)) = result {
-                return Signal::then(move |operator, console| {
+                return Operator::then(move |operator, console| {
                     operator.placed.note_refused_deletion(&group);
                     console.record(Record::Refused(Attempt::new("delete", at, &group), error));
                 });
@@ -648,7 +648,7 @@ impl Operator {
         };
         console.call(at, ("recover group", id), async move {
             let result = admin.recover_group(&group, lost).await;
-            Signal::then(move |operator, console| {
+            Operator::then(move |operator, console| {
                 console.note(format_args!("the recovery of {group} returns {result:?}"));
                 console.record(Record::RecoveredGroup(at, id, result.clone()));
                 operator.placed.expire_report(console.now());
@@ -677,7 +677,7 @@ impl Operator {
         }
         ask(console, at, ("find child", id), |it| async move {
             let groups = it.report().await.map(|it| it.groups).unwrap_or_default();
-            Signal::then(move |operator, console| {
+            Operator::then(move |operator, console| {
                 let mut splitting = groups.iter().filter(|it| it.is_splitting);
                 let child = splitting.find(|it| operator.placed.origin(&it.name) == Some(id));
                 if let Some(child) = child {
@@ -685,5 +685,14 @@ impl Operator {
                 }
             })
         });
+    }
+}
+
+fn count_moves(console: &mut Console<'_, '_>, report: &PlacementReport) {
+    let totals = console.totals();
+    for moving in report.groups.iter().filter_map(|it| it.moving.as_ref()) {
+        totals.size_moves += u64::from(moving.reason == MoveReason::Size);
+        totals.load_moves += u64::from(moving.reason == MoveReason::Load);
+        totals.space_moves += u64::from(moving.reason == MoveReason::Space);
     }
 }

@@ -7,28 +7,13 @@ use almadia_host::host_engine::situation;
 use almadia_host::{OpenError, Problem, State, Status};
 
 use super::groups::Group;
-use super::recovery::Recovery;
-use super::restores::Restore;
-use super::{Operator, Task};
-use crate::service::checks::Record;
-use crate::service::cluster::{Console, FIRST, OfflineTask, Presence, SECOND, Signal, Time, name};
+use super::{Operator, Procedure};
+use crate::service::cluster::{Console, OfflineTask, Presence, Signal};
 use crate::service::code::Sort;
 use crate::service::pairs::Home;
-
-pub(super) enum Procedure {
-    /// "A majority of the nodes is permanently lost."
-    Recovery(Box<Recovery>),
-    /// A recovery has excluded these machines with these directories. They get empty ones at this
-    /// time, unless they ask earlier.
-    Recovered(BTreeMap<usize, u64>, Time),
-    RestoreCluster(Box<Restore>),
-    /// "You want a new cluster with the data of a backup", on this machine. These further groups
-    /// still have to be restored, or only opened if a failed attempt has stored their backup.
-    Restore(usize, BTreeMap<u64, (Option<Vec<u8>>, Sort)>),
-    /// "Replace a lost directory", for this number of further hosts. The cluster has looked
-    /// complete since this time.
-    Replacement(usize, Option<Time>),
-}
+use crate::service::record::Record;
+use crate::service::task::Task;
+use crate::service::units::{FIRST, SECOND, Time, name};
 
 /// Returns whether a host is to run with one of these directories.
 fn has_old_host(console: &Console<'_, '_>, directories: &BTreeMap<usize, u64>) -> bool {
@@ -176,7 +161,9 @@ impl Operator {
             // Reports show the loss only when the host has been replaced.
             self.placed.expire_report(console.now() + 3 * SECOND);
             // The checks first have to see the directory.
-            console.signal(Signal::then(move |_, console| console.empty_directory(at)));
+            console.signal(Operator::then(move |_, console| {
+                console.empty_directory(at)
+            }));
         }
     }
 
@@ -202,7 +189,7 @@ impl Operator {
 
     fn open_instead(at: usize, id: u64) -> Signal {
         situation("a failed restore has stored its backup", true);
-        Signal::then(move |operator, console| {
+        Operator::then(move |operator, console| {
             if let Some(Procedure::Restore(_, further)) = &mut operator.procedure {
                 further.entry(id).and_modify(|it| it.0 = None);
             }

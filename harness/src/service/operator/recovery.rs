@@ -9,10 +9,11 @@ use almadia_host::{
 };
 
 use super::groups::Group;
-use super::procedures::Procedure;
-use super::{CATALOG, Operator, Rollout, Task, has_outside_cause};
-use crate::service::checks::Record;
-use crate::service::cluster::{Console, FIRST, OfflineTask, SECOND, Signal, Time, name};
+use super::{CATALOG, Operator, Procedure, Rollout, has_outside_cause};
+use crate::service::cluster::{Console, OfflineTask, Signal};
+use crate::service::record::Record;
+use crate::service::task::Task;
+use crate::service::units::{FIRST, SECOND, Time, name};
 
 /// The time for which excluded hosts run with their old directories, if the operator makes this
 /// mistake.
@@ -260,7 +261,7 @@ impl Operator {
             ));
             console.call(at, ("recover cluster", 0), async move {
                 let plan = host.plan_recovery(names).await;
-                Signal::then(move |operator, console| operator.planned(console, at, lost, plan))
+                Operator::then(move |operator, console| operator.planned(console, at, lost, plan))
             });
         }
         self.placed.listed.extend(listed);
@@ -313,7 +314,7 @@ impl Operator {
         console.synchronize_clocks();
         console.call(at, ("recover cluster", 0), async move {
             let result = host.apply_recovery(plan).await;
-            Signal::then(move |operator, console| match result {
+            Operator::then(move |operator, console| match result {
                 Ok(done) => {
                     console.note(format_args!("{} has applied the plan: {done}", name(at)));
                     operator
@@ -566,7 +567,7 @@ impl Operator {
                         .any(|it| (it.term, it.leader) == (own.term, own.leader))
             });
             // The checks first have to see what the host has just reported.
-            console.signal(Signal::then(move |_, console| {
+            console.signal(Operator::then(move |_, console| {
                 if console.directory(other) == directory && !has_joined {
                     console.erase(other);
                 }

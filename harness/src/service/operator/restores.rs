@@ -12,11 +12,12 @@ use super::backups::ClusterBackup;
 use super::groups::Group;
 use super::knowledge::Known;
 use super::placed::on_success;
-use super::procedures::Procedure;
-use super::{Operator, Rollout, Task};
-use crate::service::checks::{Attempt, Record};
-use crate::service::cluster::{Console, FIRST, Handle, OfflineTask, PlacedHandle, Signal, name};
+use super::{Operator, Procedure, Rollout};
+use crate::service::cluster::{Console, Handle, OfflineTask, PlacedHandle, Signal};
 use crate::service::code::{COPY, Sort, Wrapped};
+use crate::service::record::{Attempt, Record};
+use crate::service::task::Task;
+use crate::service::units::{FIRST, name};
 
 /// The restore of a backup on a machine.
 pub(super) struct Restore {
@@ -140,13 +141,13 @@ impl Operator {
                 Ok(()) if has_placement => host.placement().report().await.map(Some),
                 Ok(()) => Ok(None),
                 Err(error) => {
-                    return Signal::then(move |_, console| {
+                    return Operator::then(move |_, console| {
                         console.note(format_args!("the restore fails: {error}"));
                         console.record(Record::RestoreFailed(at, error));
                     });
                 }
             };
-            Signal::then(move |operator, console| match report {
+            Operator::then(move |operator, console| match report {
                 Ok(report) if report.as_ref().is_none_or(|it| it.is_current) => {
                     operator.cluster_restored(console, report)
                 }
@@ -246,7 +247,7 @@ impl Operator {
                 ),
                 _ => match PlacedHandle::find(&placement, &group, sort).await {
                     Ok(found) => {
-                        return Signal::then(move |operator, console| {
+                        return Operator::then(move |operator, console| {
                             operator.remember(console, &found, sort)
                         });
                     }
@@ -344,7 +345,7 @@ impl Operator {
                 Ok(_) => PlacedHandle::find(&admin.placement(), &copy, sort).await,
                 Err(error) => return Signal::Record(Record::RestoreFailed(at, error)),
             };
-            Signal::then(move |operator, console| {
+            Operator::then(move |operator, console| {
                 operator.placed.expire_report(console.now());
                 console.record(Record::Restored(vec![(
                     copy.clone(),
@@ -354,7 +355,7 @@ impl Operator {
                 match found {
                     Ok(group) => operator.remember_copy(console, at, &group, sort),
                     Err(error) => {
-                        console.signal(Record::refusal(Attempt::new("find", at, &copy), error))
+                        console.signal(Signal::refusal(Attempt::new("find", at, &copy), error))
                     }
                 }
             })

@@ -2,11 +2,12 @@
 
 use almadia_host::State;
 
-use super::Task;
 use crate::Dice;
-use crate::service::cluster::{Console, FIRST};
+use crate::service::cluster::Console;
 use crate::service::code::Upgrade;
 use crate::service::plan::Plan;
+use crate::service::task::Task;
+use crate::service::units::FIRST;
 
 /// Which software a host gets at its next start.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -4,7 +4,7 @@ use almadia_host::PlacementReport;
 
 use super::placement::{create_with_data, restart};
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FOREVER, SECOND, name};
+use crate::service::units::{FOREVER, SECOND, name};
 use crate::service::world::World;
 
 fn begin(world: &mut World<'_>, hosts: usize, groups: usize) -> PlacementReport {

@@ -7,9 +7,10 @@ use almadia_host::{ChecksumFault, State, UnreadyGroup, Verification};
 use super::new_groups::split_slowly;
 use super::placement::{begin_with_group, leader_and_followers};
 use super::unhealthy_hosts::hang;
-use crate::service::cluster::{FIRST, FOREVER, PlacedHandle, SECOND, name};
+use crate::service::cluster::PlacedHandle;
 use crate::service::code::{Defect, FailureMode, Hook, Sort};
 use crate::service::operator::{Listing, compare_all};
+use crate::service::units::{FIRST, FOREVER, SECOND, name};
 use crate::service::world::World;
 
 fn choose(world: &World<'_>, at: usize, verify_suffix: Option<u8>) {

@@ -7,7 +7,7 @@ use almadia_host::{Policy, Problem};
 use super::placement::{begin_with_group, leader_and_followers, restart, set_paused, use_group};
 use super::steps::wait_for_problem;
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, SECOND};
+use crate::service::units::{FIRST, SECOND};
 use crate::service::world::World;
 
 const YEAR: i64 = 365 * 86_400_000;

@@ -4,8 +4,8 @@ use almadia_host::{HostBuilder, Notice, Problem};
 
 use super::placement::use_group;
 use super::upgrades::install;
-use crate::service::cluster::{FIRST, SECOND};
 use crate::service::operator::Rollout;
+use crate::service::units::{FIRST, SECOND};
 use crate::service::world::World;
 
 pub(super) fn the_operator_ends_an_upgrade(world: &mut World<'_>) {

@@ -2,8 +2,8 @@
 
 use almadia_host::{OpenError, State};
 
-use crate::service::cluster::{FIRST, FOREVER, SECOND};
 use crate::service::faults::put_back;
+use crate::service::units::{FIRST, FOREVER, SECOND};
 use crate::service::world::World;
 use crate::service::world::copies::{copy_machine, run_copies};
 

@@ -8,8 +8,9 @@ use almadia_host::Problem;
 use super::placement::{begin_with_group, begin_with_small_logs, restart, set_paused};
 use super::upgrades::{begin, finish, install};
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, FOREVER, SCRUB_RATE, SECOND, SMALL_LOG_BYTES, Time};
+use crate::service::cluster::{SCRUB_RATE, SMALL_LOG_BYTES};
 use crate::service::operator::CATALOG;
+use crate::service::units::{FIRST, FOREVER, SECOND, Time};
 use crate::service::world::World;
 use crate::storage::Place;
 

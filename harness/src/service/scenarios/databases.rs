@@ -11,9 +11,9 @@ use super::placement::{
 };
 use super::transport::one_transfer_is_enough;
 use crate::Dice;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, Time, name};
 use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::transactions::{self, LOCAL_READ};
+use crate::service::units::{FIRST, FOREVER, SECOND, Time, name};
 use crate::service::world::World;
 
 /// In ticks.

@@ -6,8 +6,9 @@ use super::placement::{
     begin_with_group, create_with_data, leader_and_followers, restart, use_group,
 };
 use super::unhealthy_hosts::hang;
-use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, SMALL_LOG_BYTES, Time};
+use crate::service::cluster::SMALL_LOG_BYTES;
 use crate::service::code::{Defect, FailureMode, Hook};
+use crate::service::units::{FIRST, FOREVER, MILLISECOND, SECOND, Time};
 use crate::service::world::World;
 
 const LOG_BYTES: u64 = 4 * SMALL_LOG_BYTES;

@@ -3,7 +3,7 @@
 use super::placement::{begin_with_group, leader_and_followers, move_now};
 use super::placement::{set_paused, split_now, use_group};
 use super::restores::{check_restored, lose_groups, restore};
-use crate::service::cluster::{FIRST, MILLISECOND, SECOND, Time};
+use crate::service::units::{FIRST, MILLISECOND, SECOND, Time};
 use crate::service::world::World;
 
 const ROUND_TRIP: Time = 220 * MILLISECOND;

@@ -5,7 +5,7 @@ use almadia_host::Notice;
 use super::placement::{create_with_data, restart, use_group};
 use super::unhealthy_hosts::leads_catalog;
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, Time, name};
+use crate::service::units::{FIRST, FOREVER, SECOND, Time, name};
 use crate::service::world::World;
 
 /// The machine that fails.

@@ -4,10 +4,11 @@ use almadia_host::{Divergence, OpenError, Problem, State, WriteError};
 
 use super::placement::{restart, use_group};
 use super::steps::NEXT_COMMAND_PANICS;
-use crate::service::cluster::{Call, FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal};
+use crate::service::cluster::{Call, Presence, SMALL_LOG_BYTES, Signal};
 use crate::service::code::{Defect, FailureMode, Hook, PANIC, ProgramBug};
 use crate::service::faults::Fault;
 use crate::service::operator::{Group, Operator};
+use crate::service::units::{FIRST, FOREVER, SECOND};
 use crate::service::world::World;
 
 /// A group that the operator never creates.

@@ -10,8 +10,8 @@ use super::placement::{
 };
 use super::steps::wait_for_problem;
 use super::unhealthy_hosts::{hang, hosts_of};
-use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
 use crate::service::code::{Defect, FailureMode, Hook};
+use crate::service::units::{FIRST, FOREVER, SECOND, name};
 use crate::service::world::World;
 
 pub(super) fn can_stop(world: &mut World<'_>, at: usize, members: &[usize]) -> StopCheck {

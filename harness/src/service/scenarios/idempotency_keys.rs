@@ -9,10 +9,10 @@ use almadia_host::host_engine::{
 use bytes::Bytes;
 
 use crate::Dice;
-use crate::service::checks::CallId;
 use crate::service::clients::{FEW_BYTES, KEY_TIME, key};
-use crate::service::cluster::{FIRST, SECOND};
 use crate::service::code::LIST_BYTES;
+use crate::service::record::CallId;
+use crate::service::units::{FIRST, SECOND};
 use crate::service::world::World;
 
 /// Makes a call with a new command, and returns its result.

@@ -1,6 +1,6 @@
 //! A large cluster that loses a whole zone.
 
-use crate::service::cluster::{MILLISECOND, SECOND};
+use crate::service::units::{MILLISECOND, SECOND};
 use crate::service::world::World;
 
 pub(super) fn run_large(world: &mut World<'_>, hosts: usize, groups: usize) {

@@ -5,9 +5,10 @@ use std::time::Duration;
 use almadia_host::{Notice, Problem};
 
 use super::placement::use_group;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, Time, name};
+use crate::service::cluster::{SMALL_LOG_BYTES, Signal};
 use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::operator::Operator;
+use crate::service::units::{FIRST, FOREVER, SECOND, Time, name};
 use crate::service::world::World;
 
 pub(super) fn broken_leaders_hand_over(world: &mut World<'_>) {

@@ -1,11 +1,11 @@
 //! The scenarios about the uptime of a service. The ledger itself checks that no lease ends early.
 
-use crate::service::checks::CallId;
-use crate::service::cluster::{FIRST, SECOND, Time};
 use crate::service::code::lease;
 use crate::service::world::World;
 
 use super::placement::restart;
+use crate::service::record::CallId;
+use crate::service::units::{FIRST, SECOND, Time};
 
 /// Begins a lease, and waits until all hosts have applied it.
 fn grant(world: &mut World<'_>, at: usize, duration: Time) {

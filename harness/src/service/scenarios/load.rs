@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use almadia_host::{Bottleneck, Problem};
 
 use self::callers::{Attempt, Callers, TIMEOUT, WRITE_BYTES};
-use crate::service::cluster::{FOREVER, MILLISECOND, SECOND, Time};
+use crate::service::units::{FOREVER, MILLISECOND, SECOND, Time};
 use crate::service::world::World;
 
 /// The bytes that a link or a disk carries in a second, and their number of writes.

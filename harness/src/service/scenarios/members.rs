@@ -2,10 +2,9 @@
 
 use almadia_host::{Obstacle, PlacementError, Problem, State, WriteError};
 
-use crate::service::cluster::{
-    FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time, name,
-};
+use crate::service::cluster::{Presence, SMALL_LOG_BYTES, Signal};
 use crate::service::code::{Defect, FailureMode, Hook, Sort};
+use crate::service::units::{FIRST, FOREVER, SECOND, Time, name};
 use crate::service::world::World;
 
 pub(super) fn a_removal_waits_for_closed_groups(world: &mut World<'_>) {

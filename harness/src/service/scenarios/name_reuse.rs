@@ -4,8 +4,9 @@ use almadia_host::{PlacementError, Policy};
 
 use super::placement::{create_with_data, create_with_replicas};
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{PlacedHandle, SECOND, Time, name};
+use crate::service::cluster::PlacedHandle;
 use crate::service::operator::CATALOG;
+use crate::service::units::{SECOND, Time, name};
 use crate::service::world::{World, delay, split_off};
 
 /// Deletes a group, and drops the call as soon as the catalog has committed this. Returns its name.

@@ -4,7 +4,7 @@ use almadia_host::Problem;
 
 use super::placement::{begin_with_group, leader_and_followers, set_paused, split_now};
 use super::steps::wait_for_problem;
-use crate::service::cluster::{FOREVER, SECOND};
+use crate::service::units::{FOREVER, SECOND};
 use crate::service::world::World;
 
 /// The host is the leader or a follower, and loses the packets in one direction or in both.

@@ -4,9 +4,10 @@ use almadia_host::{BackupSummary, Policy};
 
 use super::placement::{begin_with_group, create_with_data};
 use super::unhealthy_hosts::hosts_of;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Time};
+use crate::service::cluster::SMALL_LOG_BYTES;
 use crate::service::code::{Defect, FailureMode, Hook, ProgramBug};
 use crate::service::operator::Operator;
+use crate::service::units::{FIRST, FOREVER, SECOND, Time};
 use crate::service::world::World;
 
 /// Begins a split, and lets the copies of its child take this time.

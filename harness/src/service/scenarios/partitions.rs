@@ -8,7 +8,7 @@ use super::placement::{
     begin_with_group, leader_and_followers, leader_of, restart, set_paused, use_group,
 };
 use super::unhealthy_hosts::hosts_of;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
+use crate::service::units::{FIRST, FOREVER, SECOND, name};
 use crate::service::world::World;
 
 /// Nothing arrives from the first machine at the second one. With some seeds, the other direction

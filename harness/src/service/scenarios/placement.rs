@@ -9,11 +9,13 @@ use almadia_host::log::Files;
 use almadia_host::{PlacementError, Policy, Problem, WriteError};
 
 use super::steps::NEXT_COMMAND_PANICS;
-use crate::service::checks::{Record, running_replicas};
-use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, SMALL_LOG_BYTES, name};
+use crate::service::checks::running_replicas;
+use crate::service::cluster::SMALL_LOG_BYTES;
 use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::faults::Fault;
 use crate::service::operator::Operator;
+use crate::service::record::Record;
+use crate::service::units::{FIRST, FOREVER, MILLISECOND, SECOND, name};
 use crate::service::world::World;
 
 /// Begins with a paused planner, and with one group on the machines 1 to 3. Only machine 0 votes in

@@ -1,7 +1,8 @@
 //! The scenarios about the short waits of an engine: when it polls, and when it pauses for further
 //! writes.
 
-use crate::service::cluster::{Activity, FIRST, MILLISECOND, SECOND, Time};
+use crate::service::cluster::Activity;
+use crate::service::units::{FIRST, MILLISECOND, SECOND, Time};
 use crate::service::world::World;
 
 /// The time between two writes of a busy caller.

@@ -7,8 +7,9 @@ use super::placement::{
     use_group,
 };
 use super::unhealthy_hosts::hang;
-use crate::service::cluster::{FOREVER, PlacedHandle, SECOND, either, name};
+use crate::service::cluster::{PlacedHandle, either};
 use crate::service::code::Hook;
+use crate::service::units::{FOREVER, SECOND, name};
 use crate::service::world::World;
 
 /// Returns why a host is not ready.

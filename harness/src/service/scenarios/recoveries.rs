@@ -10,10 +10,12 @@ use super::placement::{
     begin_with_group, begin_with_small_logs, leader_and_followers, recover_placed, restart,
     set_paused, use_group,
 };
-use crate::service::checks::{Record, running_replicas};
-use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, Signal, name};
+use crate::service::checks::running_replicas;
+use crate::service::cluster::Signal;
 use crate::service::faults::Fault;
 use crate::service::operator::{CATALOG, Operator};
+use crate::service::record::Record;
+use crate::service::units::{FIRST, FOREVER, MILLISECOND, SECOND, name};
 use crate::service::world::{World, delay};
 
 /// The term of the first recovery of a group.

@@ -9,11 +9,13 @@ use almadia_host::{
 };
 
 use super::placement::{begin_with_group, create_with_data, set_paused, use_group};
-use crate::service::checks::{Record, running_replicas};
-use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, PlacedHandle, SECOND, backup_reader};
+use crate::service::checks::running_replicas;
+use crate::service::cluster::{PlacedHandle, backup_reader};
 use crate::service::code::{COPY, Defect, FailureMode, Hook, Sort, Wrapped};
 use crate::service::faults::Fault;
 use crate::service::operator::{Group, Operator};
+use crate::service::record::Record;
+use crate::service::units::{FIRST, FOREVER, MILLISECOND, SECOND};
 use crate::service::world::{World, begin_restore};
 
 fn begin(world: &mut World<'_>, hosts: usize, groups: usize) -> Vec<u64> {

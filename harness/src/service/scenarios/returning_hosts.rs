@@ -7,9 +7,9 @@ use super::placement::{
     RecoveryResult, begin_recovery, begin_with_group, end_recovery, leader_and_followers,
     recover_placed, set_paused, use_group,
 };
-use crate::service::cluster::{FIRST, FOREVER, SECOND};
 use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::operator::CATALOG;
+use crate::service::units::{FIRST, FOREVER, SECOND};
 use crate::service::world::{World, check_set_aside, cut_off};
 
 /// Some of the writes leave the log before the hosts return, and one host restarts.

@@ -5,9 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use almadia_host::{OpenError, Problem, ReplicaError, State};
 
 use crate::service::checks::MAX_OFFSET;
-use crate::service::cluster::{FIRST, SECOND, Signal, name};
+use crate::service::cluster::Signal;
 use crate::service::code::{ProgramBug, TIMER_DELAY};
 use crate::service::operator::Operator;
+use crate::service::units::{FIRST, SECOND, name};
 use crate::service::world::{World, stick_timers};
 
 /// Writes need the standings of a majority, which has to go on sending them while its Raft nodes

@@ -2,7 +2,8 @@
 //! failure themselves.
 
 use crate::service::checks::describe;
-use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, Time};
+use crate::service::cluster::Presence;
+use crate::service::units::{FIRST, FOREVER, SECOND, Time};
 use crate::service::world::World;
 
 /// The time to notice a failure, and for two elections.

@@ -2,7 +2,8 @@
 
 use super::placement::restart;
 use crate::service::checks::describe;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Time};
+use crate::service::cluster::SMALL_LOG_BYTES;
+use crate::service::units::{FIRST, FOREVER, SECOND, Time};
 use crate::service::world::World;
 
 /// Makes each snapshot take about this number of steps. A step takes 10 ms on average.

@@ -8,10 +8,12 @@ use super::placement::{
     split_now, use_group,
 };
 use super::unhealthy_hosts::hang;
-use crate::service::checks::{Record, running_replicas};
-use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, name};
+use crate::service::checks::running_replicas;
+use crate::service::cluster::{SMALL_LOG_BYTES, Signal};
 use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::faults::{Fault, flip_bit};
+use crate::service::record::Record;
+use crate::service::units::{FIRST, FOREVER, SECOND, name};
 use crate::service::world::{World, recover};
 
 /// The host gets the first entry of the split in time, but copies its parent only after the last

@@ -8,7 +8,8 @@ use almadia_host::host_engine::formation::{ClusterId, Member, Plan, ReplicaId};
 use almadia_host::{OpenError, Problem, RecoveryError, State, host_engine};
 
 use super::steps::wait_for_problem;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, name, wrapped};
+use crate::service::cluster::wrapped;
+use crate::service::units::{FIRST, FOREVER, SECOND, name};
 use crate::service::world::{Tool, World, recover, restore};
 
 fn wait_for_reason(world: &mut World<'_>, words: &str) {

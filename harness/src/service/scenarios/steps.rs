@@ -7,11 +7,10 @@ use std::rc::Rc;
 use almadia_host::{OpenError, Placement, PlacementReport, Policy, Problem, Status, Verification};
 
 use crate::service::checks::{check_rest, describe};
-use crate::service::cluster::{
-    FIRST, FOREVER, Handle, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time,
-};
+use crate::service::cluster::{Handle, Presence, SMALL_LOG_BYTES, Signal};
 use crate::service::code::{Defect, FailureMode, Hook, Observed, Sort};
 use crate::service::operator::Operator;
+use crate::service::units::{FIRST, FOREVER, SECOND, Time};
 use crate::service::world::World;
 
 pub(super) const NEXT_COMMAND_PANICS: Defect = Defect {

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use almadia_host::log::Files;
 use almadia_host::{OpenError, Problem, ReplicaError, State, host_engine};
 
-use crate::service::cluster::{FIRST, FOREVER, Running, SECOND, SMALL_LOG_BYTES, Time};
+use crate::service::cluster::{Running, SMALL_LOG_BYTES};
 use crate::service::code::{Defect, FailureMode, Hook, Wrapped};
 use crate::service::faults::{any_file, put_back};
+use crate::service::units::{FIRST, FOREVER, SECOND, Time};
 use crate::service::world::{World, restore};
 
 pub(super) fn the_list_of_groups_survives_crashes(world: &mut World<'_>) {

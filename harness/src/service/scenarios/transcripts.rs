@@ -13,7 +13,7 @@ use super::placement::{
 };
 use super::recoveries::RECOVERED_TERM;
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{SECOND, Time, name};
+use crate::service::units::{SECOND, Time, name};
 use crate::service::world::World;
 
 /// The time in which the last host learns the result of an operation.

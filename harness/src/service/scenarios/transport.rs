@@ -4,9 +4,10 @@ use almadia_host::Problem;
 use almadia_host::host_engine::{ConnectionId, NetEvent};
 use almadia_host::log::Files;
 
-use crate::service::cluster::{FIRST, FOREVER, ProcessId, SECOND, SMALL_LOG_BYTES, Time};
+use crate::service::cluster::{ProcessId, SMALL_LOG_BYTES};
 use crate::service::code::{Defect, FailureMode, Hook, Sort};
 use crate::service::faults::{any_file, flip_bit};
+use crate::service::units::{FIRST, FOREVER, SECOND, Time};
 use crate::service::world::World;
 
 pub(super) fn large_commands_cause_no_election(world: &mut World<'_>) {

@@ -7,10 +7,11 @@ use super::placement::{
     restart, set_paused, use_group,
 };
 use crate::service::checks::{describe, running_replicas};
-use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, name};
+use crate::service::cluster::SMALL_LOG_BYTES;
 use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::faults::{Fault, Hit};
 use crate::service::operator::Operator;
+use crate::service::units::{FIRST, FOREVER, SECOND, name};
 use crate::service::world::World;
 
 pub(super) fn hosts_of(world: &World<'_>, id: u64) -> Vec<usize> {

@@ -7,9 +7,10 @@ use super::placement::{
     begin_with_group, break_kinds, leader_and_followers, move_now, restart, split_now, use_group,
 };
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES};
+use crate::service::cluster::SMALL_LOG_BYTES;
 use crate::service::code::{Defect, FailureMode, Hook, Sort};
 use crate::service::operator::{Operator, Rollout};
+use crate::service::units::{FIRST, FOREVER, SECOND};
 use crate::service::world::World;
 
 pub(super) fn begin(world: &mut World<'_>) {

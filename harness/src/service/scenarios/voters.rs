@@ -5,7 +5,7 @@ use almadia_host::{Policy, Problem};
 
 use super::placement::{create_with_data, set_paused, use_group};
 use super::unhealthy_hosts::hosts_of;
-use crate::service::cluster::{FIRST, SECOND, name};
+use crate::service::units::{FIRST, SECOND, name};
 use crate::service::world::World;
 
 fn learners(world: &World<'_>, at: usize) -> Vec<usize> {

@@ -7,9 +7,10 @@ use super::placement::{
     set_paused, split_now,
 };
 use crate::service::checks::{describe, find_unhealed_background_client};
-use crate::service::cluster::{FOREVER, PlacedHandle, SECOND, name};
+use crate::service::cluster::PlacedHandle;
 use crate::service::code::Sort;
 use crate::service::operator::Operator;
+use crate::service::units::{FOREVER, SECOND, name};
 use crate::service::world::World;
 
 /// Begins with one group on the machines 1 to 3 of five. Two or three members watch it.

@@ -9,13 +9,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::World;
 use super::disasters::{self, follow_procedure};
-use super::random::{all_groups, load};
+use super::phases::{all_groups, load};
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, MILLISECOND, SECOND, name};
 use crate::service::code::ProgramBug;
 use crate::service::faults::{Fault, put_back};
-use crate::service::operator::{Operator, Rollout, Task};
+use crate::service::operator::{Operator, Rollout};
 use crate::service::pairs::Aim;
+use crate::service::task::Task;
+use crate::service::units::{FIRST, MILLISECOND, SECOND, name};
 use crate::storage::SimDisk;
 
 /// A machine with the number and a copy of its directory.
@@ -346,7 +347,7 @@ fn lose_majority(world: &mut World<'_>) -> bool {
     if world.operator.rollout.is_undecided() {
         world.operator.rollout = Rollout::Forward;
     }
-    let Some(lost) = disasters::draw_majority(world) else {
+    let Some(lost) = super::phases::draw_majority(world) else {
         return false;
     };
     world.faults.lose_machines(

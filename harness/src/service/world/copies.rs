@@ -3,7 +3,7 @@
 use almadia_host::{OpenError, State};
 
 use super::World;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
+use crate::service::units::{FIRST, FOREVER, SECOND, name};
 
 /// Gives the machine `to` a copy of the directory and of the settings of `from`, apart from the
 /// address.

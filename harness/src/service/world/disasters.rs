@@ -1,17 +1,17 @@
 //! The last parts of a random run: a permanent fault, and the loss of hosts or data. Each begins
 //! with a cluster that has healed.
 
-use std::collections::BTreeSet;
-
 use almadia_host::Problem;
 
 use super::World;
-use super::random::{all_groups, can_bear_loss, is_stable, load, run_fault_phase};
+use super::phases::{all_groups, can_bear_loss, draw_majority, is_stable, load, run_fault_phase};
 use crate::service::checks::{self, running_replicas};
-use crate::service::cluster::{EQUAL_TIMERS, FIRST, Machine, SECOND, Time, name};
+use crate::service::cluster::{EQUAL_TIMERS, Machine};
 use crate::service::code::{Observed, ProgramBug, Sort};
 use crate::service::faults::{Fault, Hit};
-use crate::service::operator::{Operator, Rollout, Task};
+use crate::service::operator::{Operator, Rollout};
+use crate::service::task::Task;
+use crate::service::units::{FIRST, SECOND, Time, name};
 
 /// Draws a disaster, or none. Returns whether one has happened.
 pub(super) fn cause_one(world: &mut World<'_>) -> bool {
@@ -157,23 +157,6 @@ pub(super) fn follow_procedure(world: &mut World<'_>) {
     while world.operator.procedure().is_some() && world.now() < limit {
         load(world, SECOND / 4);
     }
-}
-
-/// Chooses at least half of the voters, and some learners, without which the operator can recover
-/// the cluster.
-pub(super) fn draw_majority(world: &mut World<'_>) -> Option<BTreeSet<usize>> {
-    let (operator, dice) = (&world.operator, &mut world.dice);
-    let mut draw = || {
-        let lost: BTreeSet<usize> = operator
-            .members
-            .iter()
-            .copied()
-            .filter(|_| dice.chance(600))
-            .collect();
-        let lost_voters = lost.difference(&operator.learners).count();
-        (2 * lost_voters >= operator.voters() && operator.may_recover(&lost)).then_some(lost)
-    };
-    (0..50).find_map(|_| draw())
 }
 
 /// Loses a majority under load.

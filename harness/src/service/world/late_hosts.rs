@@ -4,14 +4,11 @@
 use std::collections::BTreeSet;
 
 use super::World;
-use super::disasters::draw_majority;
 use super::name_reuse::reuse_name;
-use super::random::{is_stable, load};
+use super::phases::{delay, draw_majority, is_stable, load};
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, Time, name};
-use crate::service::code::{Defect, FailureMode, Hook};
-use crate::service::faults::Fault;
-use crate::service::operator::Task;
+use crate::service::task::Task;
+use crate::service::units::{FIRST, FOREVER, SECOND};
 
 pub(super) fn cause_one(world: &mut World<'_>) {
     if !world.operator.placed.is_enabled || world.operator.members.len() < 2 || !is_stable(world) {
@@ -23,22 +20,6 @@ pub(super) fn cause_one(world: &mut World<'_>) {
         _ => return,
     }
     world.heal();
-}
-
-/// Lets a machine apply nothing of a group for some time.
-pub(crate) fn delay(world: &mut World<'_>, at: usize, group: u64, duration: Time) {
-    let until = world.now() + duration;
-    world.cluster.note(format_args!(
-        "{} is late in group {group} for {duration} µs",
-        name(at)
-    ));
-    world
-        .faults
-        .record_active(Fault::Code(Hook::Apply, FailureMode::Hangs), until);
-    world.cluster.machines[at].add_defect(Defect {
-        group: Some(group),
-        ..Defect::new(Hook::Apply, FailureMode::Hangs, until)
-    });
 }
 
 /// Clients use the old handle and the new name at the same time.

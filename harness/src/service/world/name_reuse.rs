@@ -10,12 +10,13 @@
 use almadia_host::{PlacementError, Policy};
 
 use super::World;
-use super::late_hosts::delay;
+use super::phases::delay;
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, MILLISECOND, PlacedHandle, SECOND, Signal, Time, name};
+use crate::service::cluster::{PlacedHandle, Signal};
 use crate::service::code::Sort;
 use crate::service::faults::Fault;
 use crate::service::operator::{CATALOG, Operator};
+use crate::service::units::{FIRST, MILLISECOND, SECOND, Time, name};
 
 /// The group that the operators create again and again.
 #[derive(Clone)]

@@ -1,10 +1,10 @@
 //! The part of a random run in which the network paths of one machine work only in part. It begins
 //! with a cluster that has healed.
 
-use super::random::{is_stable, load, run_fault_phase};
+use super::phases::{is_stable, load, run_fault_phase};
 use super::{World, disasters};
-use crate::service::cluster::SECOND;
 use crate::service::faults::Fault;
+use crate::service::units::SECOND;
 
 /// Gives one machine a wrong MTU or a blocked port: for good, or for a time that ends anywhere in
 /// the tests of the hosts.

@@ -8,11 +8,10 @@ use almadia_host::host_engine::{self, Action, Archive, Environment, Event, Proce
 use almadia_host::{BackupError, OpenError, RecoveredGroup};
 
 use super::World;
-use crate::service::checks::Record;
-use crate::service::cluster::{
-    OfflineTask, ProcessId, SECOND, backup_reader, either, name, wrapped,
-};
+use crate::service::cluster::{OfflineTask, ProcessId, backup_reader, either, wrapped};
 use crate::service::operator::{Operator, has_outside_cause};
+use crate::service::record::Record;
+use crate::service::units::{SECOND, name};
 
 /// The surroundings of such a program on a machine.
 pub(crate) struct Tool<'w, 'a>(pub(crate) &'w mut World<'a>, pub(crate) usize);

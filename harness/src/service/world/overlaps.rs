@@ -1,11 +1,11 @@
 //! Finds the operations that are under way, and counts the faults that they meet.
 
 use super::World;
-use crate::service::cluster::FIRST;
 use crate::service::code::Sort;
 use crate::service::faults::Fault;
 use crate::service::operator::Rollout;
 use crate::service::pairs::{Home, Pairs};
+use crate::service::units::FIRST;
 
 impl World<'_> {
     /// Returns the kind and the group of each current call and procedure.

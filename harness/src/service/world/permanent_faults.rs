@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use super::World;
-use super::random::{all_groups, run_fault_phase};
+use super::phases::{all_groups, run_fault_phase};
 use crate::service::checks;
-use crate::service::cluster::SECOND;
 use crate::service::faults::{Fault, Hit};
+use crate::service::units::SECOND;
 
 /// Begins one fault after the other, often before the cluster has worked around the last one. No
 /// operator helps.

@@ -11,11 +11,12 @@ use std::rc::Rc;
 use almadia_host::{NotReady, PlacementError};
 
 use super::World;
-use super::random::{all_groups, is_stable};
+use super::phases::{all_groups, is_stable};
 use crate::service::checks::{describe, running_replicas};
-use crate::service::cluster::{Console, FIRST, PlacedHandle, SECOND, Signal, Time, name};
+use crate::service::cluster::{Console, PlacedHandle, Signal};
 use crate::service::code::Sort;
 use crate::service::faults::{Fault, Hit};
+use crate::service::units::{FIRST, SECOND, Time, name};
 
 /// A probe needs two seconds, and the clocks of the machines differ.
 const CALL_TIME: Time = 3 * SECOND;

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use almadia_host::{Notice, ReplicaError};
 
 use super::World;
-use super::late_hosts::delay;
-use super::random::{all_groups, is_stable, load};
-use crate::service::checks::{CallId, running_replicas};
-use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
+use super::phases::{all_groups, delay, is_stable, load};
+use crate::service::checks::running_replicas;
 use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::faults::Fault;
 use crate::service::history::Point;
-use crate::service::operator::Task;
+use crate::service::record::CallId;
+use crate::service::task::Task;
+use crate::service::units::{FIRST, FOREVER, SECOND, name};
 
 /// Separates some machines from all others, until the faults end. They still reach each other and
 /// their clients.

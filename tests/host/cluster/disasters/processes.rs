@@ -79,9 +79,9 @@ impl HostProcess {
     /// it uses now, in KiB.
     pub(super) fn memory(&self) -> (u64, u64) {
         let id = self.child.as_ref().unwrap().id();
-        let used = ["VmHWM:", "VmRSS:"].map(|it| memory_bytes(id, it).unwrap() >> 10);
+        let [now, peak] = memory_bytes(id).unwrap().map(|it| it >> 10);
         fs::write(format!("/proc/{id}/clear_refs"), "5").unwrap();
-        used.into()
+        (peak, now)
     }
 }
 

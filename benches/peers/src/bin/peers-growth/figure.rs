@@ -5,7 +5,7 @@
 use std::error::Error;
 use std::ops::Range;
 
-use almadia_workloads::growth::Point;
+use almadia_benches::growth::Point;
 use plotters::coord::Shift;
 use plotters::prelude::*;
 

@@ -9,7 +9,7 @@ mod figure;
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use almadia_workloads::growth::{Point, Quantity};
+use almadia_benches::growth::{Point, Quantity};
 
 /// The points of a quantity, by rising values.
 type Curves = (Quantity, Vec<Point>);

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
-use std::{fs, process, thread};
+use std::{process, thread};
 
 use almadia::multi::GroupId;
 use bytes::Bytes;
@@ -104,14 +104,14 @@ impl Report {
 
     /// Returns the processor time and the memory of this process.
     fn of_process() -> Result<Self> {
-        let stat = fs::read_to_string("/proc/self/stat")?;
-        let times = stat.rsplit(')').next().unwrap_or_default().split(' ');
-        let times = times.skip(12).take(2).map(str::parse::<u64>);
-        let status = fs::read_to_string("/proc/self/status")?;
-        let mut words = status.split_whitespace().skip_while(|&it| it != "VmRSS:");
+        let own = std::process::id();
+        let seconds: f64 = almadia_processes::threads([own])?
+            .iter()
+            .map(|it| it.seconds)
+            .sum();
         Ok(Self {
-            micros: times.sum::<Result<u64, _>>()? * 10_000,
-            resident_bytes: words.nth(1).ok_or("no VmRSS")?.parse::<u64>()? << 10,
+            micros: (seconds * 1e6) as u64,
+            resident_bytes: almadia_processes::memory_bytes(own)?[0],
             ..Self::default()
         })
     }

@@ -396,9 +396,8 @@ impl Groups {
                     .and_then(|it| applier.hash_copy(it, steps))
                     .inspect_err(warn);
                 (worker.report)(if is_chosen {
-                    let checksum = hashes.map(|(crc, hash)| (crc, Some(hash)));
                     let took = (worker.now)() - start;
-                    GroupDone::Checksum(key, last, checksum.map_err(|it| it.to_string()), took)
+                    GroupDone::Checksum(key, last, hashes.map_err(|it| it.to_string()), took)
                 } else {
                     GroupDone::State(key, last, hashes.ok().map(|it| Items::hashed(last, it)))
                 });

@@ -121,7 +121,7 @@ impl TickScheduler {
 
     /// Returns the time of the first planned timer on the wall clock.
     pub(super) fn next_timer(&self) -> Option<u64> {
-        self.timers[0].first().map(|&(time, _)| time)
+        self.timers[Clocks::WALL].first().map(|&(time, _)| time)
     }
 
     /// Returns the next group whose planned timer has come near, and the clock of that timer.

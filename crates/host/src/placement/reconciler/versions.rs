@@ -111,7 +111,7 @@ impl Reconciler {
                 .filter(|&(host, _)| host != storage.me());
             let others = Vec::from_iter(others.filter_map(|(_, program)| Some(program?.version)));
             let possible = others.iter().copied().fold(own.min(lowest_pin), u32::min);
-            // Earlier releases have no versions of kinds, and a recovery can lose them. The
+            // A stored catalog can lack the versions of kinds, and a recovery can lose them. The
             // replicas then show the version.
             let allowed = if current > 1 {
                 current
@@ -148,12 +148,12 @@ impl Reconciler {
     /// Returns the programs for the profile of this host, whose services may not rise above the
     /// version `pin`. `u32::MAX` means that it has no pin.
     ///
-    /// The pin is stored as the `Program` of the pseudo-kind `PIN_KEY`, because earlier releases
-    /// refuse a profile with a further field. They take this key for a kind that no host has. Only
+    /// The pin is stored as the `Program` of the pseudo-kind `PIN_KEY`, because a profile in
+    /// catalog format 1 has no field for it. The key looks like a kind that no host has. Only
     /// the `version` of the entry matters. `ready: 1` is the neutral value, which lets no kind
     /// rise.
     pub(crate) fn programs(&self, pin: u32) -> SortedMap<String, Program> {
-        // Version 1 needs no entry, which keeps the profile readable for earlier releases.
+        // Version 1 needs no entry, so the profile needs no optional field.
         let services = self.kinds.services().filter(|&(_, version)| version > 1);
         let pin = (pin != u32::MAX).then(|| (PIN_KEY.to_owned(), pin));
         let program = |(name, version)| {

@@ -447,7 +447,7 @@ impl Route {
     }
 
     /// Drops the read requests without a caller. With `may_cancel`, the leader learns of those that
-    /// it has, and does not compute their answers. Early releases do not know that message.
+    /// it has, and does not compute their answers.
     fn drop_abandoned_reads(&mut self, may_cancel: bool) {
         self.reads.retain(|&number, read| {
             let is_closed = read.caller.is_closed();

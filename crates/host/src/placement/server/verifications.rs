@@ -21,8 +21,7 @@ type RunningVerification = Receiver<Result<Verification, WriteError>>;
 #[derive(Default)]
 pub(super) struct Verifications(SortedMap<(GroupId, ClientRpc), RunningVerification>);
 
-/// Encodes a result as MessagePack. The checksums and the failures follow as a value of their own,
-/// which earlier releases ignore.
+/// Encodes a result as MessagePack. The checksums and the failures follow as a value of their own.
 fn encode_verification(it: &Verification) -> Vec<u8> {
     let mut answer = encode(&(it.index, &it.same, &it.different, &it.unknown));
     if !it.checksums.is_empty() || !it.failures.is_empty() {

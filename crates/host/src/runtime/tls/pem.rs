@@ -1,7 +1,7 @@
 //! Reads certificates and keys from PEM files, as editors, templates and `cat` leave them.
 //!
 //! The host reads its own TLS files with these functions. Use them for other listeners of your
-//! program. A file can have UTF-8 or UTF-16, byte-order marks, any line breaks, indentation and
+//! program. A file can have UTF-8 or UTF-16 with byte-order marks, any line breaks, indentation and
 //! comments. No error quotes a file, or a key in place of a path.
 
 use std::fs::File;
@@ -94,24 +94,13 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     .map_err(|it| TlsError::new(path, it))
 }
 
-/// Decodes UTF-8 or UTF-16. It recognizes UTF-16 by a byte-order mark, or by a zero byte in the
-/// first character.
-fn text_of(bytes: &[u8]) -> String {
-    let wide = |unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks_exact(2).map(|it| unit([it[0], it[1]]));
-        String::from_utf16_lossy(&Vec::from_iter(units))
-    };
-    match bytes {
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => wide(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    }
-}
-
 /// Returns the text in UTF-8, with each marker at the beginning of a line of its own, and without
 /// indentation.
 fn tidy(bytes: &[u8]) -> String {
-    let text = text_of(bytes).replace("-----BEGIN ", "\n-----BEGIN ");
+    let text = encoding_rs::UTF_8
+        .decode(bytes)
+        .0
+        .replace("-----BEGIN ", "\n-----BEGIN ");
     let lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim);
     lines.flat_map(|it| [it, "\n"]).collect()
 }
@@ -121,7 +110,7 @@ fn tidy(bytes: &[u8]) -> String {
 fn describe(error: &Error, wanted: &str) -> String {
     if matches!(error, Error::NoItemsFound) {
         format!(
-            "the file contains no {wanted} in the PEM format, whose first line begins with `-----BEGIN`"
+            "the file contains no {wanted} in the PEM format, whose first line begins with `-----BEGIN`. If it does, save it as UTF-8"
         )
     } else {
         format!("the {wanted} is cut or damaged. Copy the file again, with its line breaks")
@@ -171,7 +160,8 @@ mod tests {
             clean,
         ];
         for text in texts {
-            let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+            let marked = format!("\u{feff}{text}");
+            let wide = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
             for bytes in [
                 text.clone().into_bytes(),
                 wide(u16::to_le_bytes),
@@ -198,6 +188,7 @@ mod tests {
     fn an_error_names_its_cause() {
         let error = |text: &str| certificates(text.as_bytes()).unwrap_err();
         assert!(error("").contains("no certificate"));
+        assert!(error(&FIRST.replace("", "\0")).contains("save it as UTF-8"));
         assert!(error(&[FIRST, &SECOND[..32]].concat()).contains("cut"));
         let error = |text: &str| key(text.as_bytes()).unwrap_err();
         assert!(error(FIRST).contains("no private key"));

@@ -18,28 +18,9 @@ use crate::machine::{CheckKind, EncodingMonitor};
 use crate::small::SortedMap;
 use crate::tuning::MAX_FAILURE_CHARS;
 
-/// The CRC-32 and the second hash of a replica, or the reason why it cannot read its data.
-pub(crate) type Checksum = Result<(u32, Option<u64>), String>;
-
-/// The hashes of the data of one replica.
-#[derive(Clone, Copy)]
-pub(super) struct DataHashes {
-    pub(super) crc: u32,
-    /// Earlier releases do not send this [second hash](crate::machine::Hashes).
-    pub(super) second: Option<u64>,
-}
-
-impl DataHashes {
-    /// Returns whether the hashes of two replicas are equal. Compares only the CRC-32 if one
-    /// replica has sent no second hash.
-    fn agrees_with(self, other: Self) -> bool {
-        let second_hashes = self.second.zip(other.second);
-        self.crc == other.crc && second_hashes.is_none_or(|(own, other)| own == other)
-    }
-}
-
-/// The hashes of a replica, or the reason why it cannot read its data.
-type HashResult = Result<DataHashes, String>;
+/// The CRC-32 and the [second hash](crate::machine::Hashes) of a replica, or the reason why it
+/// cannot read its data.
+pub(crate) type Checksum = Result<(u32, u64), String>;
 
 #[derive(Default)]
 pub(super) struct ChecksumRuns {
@@ -48,7 +29,7 @@ pub(super) struct ChecksumRuns {
     /// The highest index whose job has ended.
     ended: u64,
     /// The results of all replicas, by the index of the `verify` and the replica.
-    found: SortedMap<(u64, NodeId), HashResult>,
+    found: SortedMap<(u64, NodeId), Checksum>,
     /// The replicas whose hosts were silent at the last tick.
     lost: Vec<NodeId>,
 }
@@ -84,7 +65,7 @@ impl Checks {
     /// Returns whether both replicas have sent a checksum for this index, and these differ.
     fn checksums_differ(&self, replicas: [NodeId; 2], index: u64) -> bool {
         let both = replicas.map(|id| self.checksum(id, index));
-        matches!(both, [Some(Ok(one)), Some(Ok(other))] if !one.agrees_with(*other))
+        matches!(both, [Some(Ok(one)), Some(Ok(other))] if one != other)
     }
 
     /// Returns whether a majority has the same checksum at this index as the replica `of`.
@@ -131,13 +112,10 @@ impl Checks {
         checksum: Checksum,
         members: &Membership,
     ) -> Option<(u64, Arc<EncodingMonitor>)> {
-        let result: HashResult = match checksum {
-            Ok((crc, second)) => Ok(DataHashes { crc, second }),
-            Err(reason) => Err(reason.chars().take(MAX_FAILURE_CHARS).collect()),
-        };
-        // Earlier releases expect only the CRC-32 in the note, so the second hash follows it.
-        let note = Note::Checksum(index, result.clone().map(|hashes| hashes.crc));
-        let second = result.as_ref().ok().and_then(|hashes| hashes.second);
+        let result = checksum.map_err(|it| it.chars().take(MAX_FAILURE_CHARS).collect());
+        // The note has only the CRC-32, and the second hash follows it.
+        let note = Note::Checksum(index, result.clone().map(|(crc, _)| crc));
+        let second = result.as_ref().ok().map(|&(_, second)| second);
         for to in members.members() {
             if to != self.me {
                 self.send_with(to, &note, None, second.as_slice());
@@ -159,7 +137,7 @@ impl Checks {
     }
 
     /// Stores the checksum of the replica `of`. It can arrive before the own job begins.
-    pub(super) fn add_checksum(&mut self, of: NodeId, index: u64, checksum: HashResult) {
+    pub(super) fn add_checksum(&mut self, of: NodeId, index: u64, checksum: Checksum) {
         let runs = self.checksums.get_or_insert_default();
         runs.found.insert((index, of), checksum);
     }
@@ -174,7 +152,7 @@ impl Checks {
 
     /// Returns the checksum of the replica `of` for the `verify` at this index, if it has arrived
     /// and is still kept.
-    pub(super) fn checksum(&self, of: NodeId, index: u64) -> Option<&HashResult> {
+    pub(super) fn checksum(&self, of: NodeId, index: u64) -> Option<&Checksum> {
         self.checksums.as_ref()?.found.get(&(index, of))
     }
 
@@ -183,12 +161,11 @@ impl Checks {
     ///
     /// The checksum is usually the CRC-32. If two replicas have the same CRC-32 but different
     /// second hashes, it would hide their difference. All checksums at this index then come from
-    /// the second hashes. A replica of an earlier release sends no second hash, so its result is
-    /// then `None`.
+    /// the second hashes.
     pub(crate) fn shown_checksum(&self, of: NodeId, index: u64) -> Option<Result<u32, String>> {
         match self.checksum(of, index)? {
-            Ok(hashes) if self.has_crc_collision(index) => Some(Ok(hashes.second? as u32)),
-            Ok(hashes) => Some(Ok(hashes.crc)),
+            Ok((_, second)) if self.has_crc_collision(index) => Some(Ok(*second as u32)),
+            Ok((crc, _)) => Some(Ok(*crc)),
             Err(reason) => Some(Err(reason.clone())),
         }
     }
@@ -201,10 +178,8 @@ impl Checks {
         };
         let at_index = runs.found.iter().filter(|&(&(at, _), _)| at == index);
         let hashes = Vec::from_iter(at_index.filter_map(|(_, result)| result.as_ref().ok()));
-        hashes.iter().any(|one| {
-            let collides = |other: &&DataHashes| one.crc == other.crc && !one.agrees_with(**other);
-            hashes.iter().any(collides)
-        })
+        let collides = |one: &&(u32, u64)| hashes.iter().any(|it| it.0 == one.0 && it.1 != one.1);
+        hashes.iter().any(collides)
     }
 
     /// Returns whether this replica still reads the data for its checksum.
@@ -218,13 +193,13 @@ impl Checks {
     /// read its data, or if the peer will send no checksum.
     pub(super) fn compare_checksum(
         &self,
-        own: &HashResult,
+        own: &Checksum,
         id: NodeId,
         index: u64,
         tick: Tick,
     ) -> Option<StateComparison> {
         match (own, self.checksum(id, index)) {
-            (Ok(own), Some(Ok(other))) if own.agrees_with(*other) => Some(StateComparison::Same),
+            (Ok(own), Some(Ok(other))) if own == other => Some(StateComparison::Same),
             (Ok(_), Some(Ok(_))) => Some(StateComparison::Different),
             (_, Some(_)) => Some(StateComparison::Unknown),
             (_, None) => {

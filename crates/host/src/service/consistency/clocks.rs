@@ -1,8 +1,7 @@
 //! What a host knows about the clocks of the others. All its services share this, so an idle one
 //! needs no messages.
 //!
-//! A clock arrives with each keepalive. Earlier releases send it only in the reports of their
-//! services.
+//! A clock arrives with each keepalive, and in the reports of services.
 //!
 //! The time of a group never goes back, so a clock that is ahead does lasting harm. The voters of a
 //! group can be a small part of the cluster. So their time is also limited by the clocks of all
@@ -252,7 +251,11 @@ impl Clocks {
         self.ticks
     }
 
-    /// Returns the readings of the two clocks on which the commands of timers are planned.
+    /// The position of the wall clock among the [`horizons`](Self::horizons).
+    pub(crate) const WALL: usize = 0;
+
+    /// Returns the readings of the two clocks on which the commands of timers are planned: the wall
+    /// clock, and the ticks.
     pub(crate) const fn horizons(&self) -> [u64; 2] {
         [self.horizon, self.ticks]
     }

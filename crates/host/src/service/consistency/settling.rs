@@ -83,7 +83,7 @@ impl Checks {
             return;
         }
         if let Some(offer) = self.streams[RESULTS].offer_of_all() {
-            self.send_with(leader, &Note::Digest(offer), None, offer.second.as_slice());
+            self.send_with(leader, &Note::Digest(offer), None, &[offer.second]);
         }
     }
 
@@ -101,9 +101,7 @@ impl Checks {
         let me = self.me;
         let all = members.incoming().iter().chain(members.learners());
         let others = all.copied().filter(move |&it| it != me);
-        let is_equal = stream
-            .offer_of_all()
-            .is_some_and(|own| own.agrees_with(offer));
+        let is_equal = stream.offer_of_all().is_some_and(|own| own == offer);
         planted!(ServiceDigestIgnored => let is_equal = true);
         // `others` lacks the outgoing voters of a joint membership.
         if !is_equal || members.is_joint() {
@@ -128,8 +126,6 @@ impl Checks {
     }
 
     /// Drops the results up to `last`, because all members have the same ones, and begins a pause.
-    /// Earlier releases make only the long one. Beside them, the regular reports compare the next
-    /// results.
     pub(super) fn settle(&mut self, last: u64, is_long: bool, tick: Tick) {
         self.streams[RESULTS].settle(last);
         if self.is_settling(tick) {

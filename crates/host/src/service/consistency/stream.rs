@@ -58,19 +58,7 @@ pub(super) struct SpanDigest {
     digest: u64,
     /// The digest of the second hashes. It travels after the note.
     #[serde(skip)]
-    pub(super) second: Option<u64>,
-}
-
-impl SpanDigest {
-    /// Returns whether both digests cover the same span and are equal. Compares the digests of the
-    /// second hashes only if both sides have one.
-    pub(super) fn agrees_with(self, other: Self) -> bool {
-        (self.span, self.digest) == (other.span, other.digest)
-            && self
-                .second
-                .zip(other.second)
-                .is_none_or(|(own, other)| own == other)
-    }
+    pub(super) second: u64,
 }
 
 fn difference(later: Hashes, earlier: Hashes) -> Hashes {
@@ -311,7 +299,7 @@ impl ItemStream {
         SpanDigest {
             span,
             digest,
-            second: Some(second),
+            second,
         }
     }
 
@@ -400,7 +388,7 @@ impl ItemStream {
         } = self.span;
         let peer = self.peers.get_mut(&with)?;
         let offer = peer.offer.take_if(|it| it.span.last <= end);
-        let agrees = offer.is_some_and(|it| it.agrees_with(self.offer_of(it.span)));
+        let agrees = offer.is_some_and(|it| it == self.offer_of(it.span));
         planted!(ServiceDigestIgnored => let agrees = true);
         // `offer_of` has borrowed all of `self`, so the peer is looked up again.
         let peer = self.peers.get_mut(&with)?;

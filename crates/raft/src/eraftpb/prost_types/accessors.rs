@@ -6,7 +6,7 @@ use super::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
     Entry, EntryType, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
-use crate::codec::Data;
+use crate::basics::Data;
 
 macro_rules! accessor {
     (number $field:ident: $type:ty, $get:ident $set:ident) => {

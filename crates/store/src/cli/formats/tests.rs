@@ -28,8 +28,6 @@ fn variants(text: &str) -> Vec<Vec<u8>> {
         text.replace('\n', "\n\n").into(),
         [&[0xff, 0xfe][..], &little].concat(),
         [&[0xfe, 0xff][..], &big].concat(),
-        little,
-        big,
     ]
 }
 
@@ -72,7 +70,11 @@ fn errors_in_tables_name_the_line() {
         ),
         (b"key,value,Value\n", "line 1: two columns have the name"),
         (
-            b"k\0e\0y\0,\0v\0a\0l\0u\0e\0\n\0a\0,\0\0\xd8",
+            b"k\0e\0y\0,\0v\0a\0l\0u\0e\0\n\0",
+            "line 1: the text is not valid UTF-8; save the file as UTF-8",
+        ),
+        (
+            b"\xff\xfek\0e\0y\0,\0v\0a\0l\0u\0e\0\n\0a\0,\0\0\xd8",
             "line 2: the text is not valid UTF-16",
         ),
         (

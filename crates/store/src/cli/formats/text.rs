@@ -1,11 +1,11 @@
-//! The text of a file, in any encoding and with any line ends, as lines or as records of CSV.
+//! The text of a file, in UTF-8 or UTF-16 and with any line ends, as lines or as records of CSV.
 //!
 //! The library for CSV accepts quotes in wrong places, so one missing quote would swallow rows.
 //! This reader reports them.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Encoding, UTF_8};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use crate::Failure;
@@ -25,6 +25,8 @@ pub(super) type Line = (String, &'static str);
 pub(super) struct Text {
     reader: BufReader<Box<dyn Read + Send>>,
     is_converted: bool,
+    /// Whether a line has had content.
+    has_begun: bool,
     /// The number of the last line that was read.
     pub(super) line: u64,
 }
@@ -33,25 +35,15 @@ impl Text {
     pub(super) fn new(mut input: Box<dyn Read + Send>) -> io::Result<Self> {
         let mut start = Vec::new();
         input.by_ref().take(4).read_to_end(&mut start)?;
-        // Some programs save UTF-16 without a mark. The first character is always an ASCII
-        // character here.
-        let unmarked: Option<&'static Encoding> = match *start {
-            [0, first, ..] if first != 0 => Some(UTF_16BE),
-            [first, 0, ..] if first != 0 && first < 0x80 => Some(UTF_16LE),
-            _ => None,
-        };
-        let encoding = Encoding::for_bom(&start)
-            .map(|it| it.0)
-            .or(unmarked)
-            .filter(|&it| it != UTF_8);
+        let is_converted = Encoding::for_bom(&start).is_some_and(|it| it.0 != UTF_8);
         let decoder = DecodeReaderBytesBuilder::new()
-            .encoding(encoding)
             .utf8_passthru(true)
             .strip_bom(true)
             .build(Cursor::new(start).chain(input));
         Ok(Self {
             reader: BufReader::new(Box::new(decoder)),
-            is_converted: encoding.is_some(),
+            is_converted,
+            has_begun: false,
             line: 0,
         })
     }
@@ -97,6 +89,11 @@ impl Text {
             )
         };
         let line = String::from_utf8(line).map_err(|_| invalid("UTF-8"))?;
+        // Only values can contain this character.
+        if !self.has_begun && line.contains('\0') {
+            return Err(invalid("UTF-8"));
+        }
+        self.has_begun |= !line.is_empty();
         match self.is_converted && line.contains(char::REPLACEMENT_CHARACTER) {
             true => Err(invalid("UTF-16")),
             false => Ok(Some((line, end))),

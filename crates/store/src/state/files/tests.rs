@@ -13,7 +13,7 @@ use crate::state::data_bounds;
 fn node() -> (TempDir, Arc<RegionFiles>) {
     let directory = TempDir::new().unwrap();
     let files = RegionFiles::new(
-        directory.path().join(FOLDER),
+        directory.path().join(crate::directory::FOLDER),
         tokio::sync::mpsc::unbounded_channel().0,
     );
     (directory, files)
@@ -292,24 +292,17 @@ fn a_broken_copy_keeps_the_old_data_and_a_removed_file_stays_away() {
 }
 
 #[test]
-fn the_host_and_earlier_releases_compare_only_keys_and_values() {
-    let (sender, mut notices) = tokio::sync::mpsc::unbounded_channel();
-    let directory = TempDir::new().unwrap();
-    let mut machine = first(&RegionFiles::new(directory.path().join(FOLDER), sender));
+fn the_host_compares_only_keys_and_values() {
+    let (_directory, files) = node();
+    let mut machine = first(&files);
     machine.put(1, 2);
     machine.put(9, 2);
     machine.split(5, 2);
-    machine.run(&Order::Compare(7).encode());
-    let Ok(Notice::Compare(7, earlier)) = notices.try_recv() else {
-        panic!("the node would not answer")
-    };
-    let current = machine.data_to_verify().unwrap().unwrap();
+    let mut data = machine.data_to_verify().unwrap().unwrap();
     machine.put(2, 2);
     let mut expected = Vec::new();
     crate::state::write_pair(&mut expected, &data_key(&[1]), &[1, 1]);
-    for mut data in [current, earlier] {
-        let mut bytes = Vec::new();
-        data.read_to_end(&mut bytes).unwrap();
-        assert_eq!(bytes, expected);
-    }
+    let mut bytes = Vec::new();
+    data.read_to_end(&mut bytes).unwrap();
+    assert_eq!(bytes, expected);
 }

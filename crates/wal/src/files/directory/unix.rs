@@ -65,8 +65,7 @@ impl OpenDirectory {
     }
 
     /// Locks the directory itself, because a file can be deleted. Also locks the file `lock`,
-    /// because older releases look only there, and some network file systems cannot lock
-    /// directories.
+    /// because some network file systems cannot lock directories.
     pub(super) fn lock(&self) -> io::Result<Option<Lock>> {
         let directory = self.open_with(".", OFlags::RDONLY)?;
         let file = self.open_with("lock", OFlags::WRONLY | OFlags::CREATE)?;

@@ -6,9 +6,10 @@ use std::rc::Rc;
 
 use almadia_host::Policy;
 
-use crate::service::checks::{CallId, Record};
-use crate::service::cluster::{FIRST, MILLISECOND, SECOND, Signal, Time};
+use crate::service::cluster::Signal;
 use crate::service::operator::{Operator, find_placed};
+use crate::service::record::{CallId, Record};
+use crate::service::units::{FIRST, MILLISECOND, SECOND, Time};
 use crate::service::world::World;
 
 pub(super) const WRITE_BYTES: u64 = 32 << 10;

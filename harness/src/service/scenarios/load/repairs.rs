@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::callers::{Callers, TIMEOUT};
-use crate::service::cluster::{FOREVER, MILLISECOND, SECOND, Time};
 use crate::service::code::speed::Speed;
+use crate::service::units::{FOREVER, MILLISECOND, SECOND, Time};
 use crate::service::world::World;
 
 /// The bytes that the bottleneck handles in a second.

@@ -1,0 +1,142 @@
+//! The routes for clients: JSON-RPC, the dashboard, the probes and the metrics.
+//!
+//! `almadia-http` serves them. It limits the connections, and refuses the pages of other sites.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use almadia_http::axum::Router;
+use almadia_http::axum::extract::{DefaultBodyLimit, State};
+use almadia_http::axum::http::header::{
+    ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
+};
+use almadia_http::axum::http::{HeaderMap, StatusCode};
+use almadia_http::axum::middleware::map_response;
+use almadia_http::axum::response::{IntoResponse as _, Response};
+use almadia_http::axum::routing::{MethodRouter, get, post};
+use almadia_http::{Api, Error, ErrorKind, ServerConfig};
+use bytes::Bytes;
+
+use super::{RpcError, answer, encode, failed, refused};
+use crate::database::Database;
+use crate::metrics;
+use crate::options::Options;
+use crate::telemetry::continue_trace;
+
+/// The maximum size of a request's body, in bytes.
+const MAX_BODY_BYTES: usize = 8 << 20;
+/// The time for the arrival of a request. A connection that is idle for this time is closed.
+const IDLE: Duration = Duration::from_secs(300);
+/// The dashboard, which becomes a single file with the script of the map.
+const DASHBOARD: &str = include_str!("dashboard.html");
+/// The security policy of the dashboard: it loads nothing, calls only this node, and must not
+/// appear in a frame.
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
+                      img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+type Node = State<Arc<Database>>;
+
+/// Returns the server for the clients of a node. It ends only if it cannot use its TLS files.
+pub(crate) fn serve(
+    options: &Options,
+    listener: std::net::TcpListener,
+    database: Arc<Database>,
+) -> impl Future<Output = Result<Infallible, Error>> + use<> {
+    let mut config = ServerConfig::new(&options.listen);
+    if let Some(files) = options.tls() {
+        (config.tls_certificate, config.tls_key) = (Some(files.cert), Some(files.key));
+        config.tls_client_ca = files.client_ca;
+    }
+    config.insecure = options.insecure;
+    config.limits.body_bytes = MAX_BODY_BYTES;
+    // An import sends many large batches at once.
+    config.limits.memory_bytes = 1 << 30;
+    (config.limits.timeout, config.limits.idle_timeout) = (IDLE, IDLE);
+    Api::new(&database.first)
+        .only_own_routes()
+        .open_routes(routes().with_state(database))
+        .wrap(|it| it.layer(map_response(refusal_as_json_rpc)))
+        .listener(listener)
+        .serve_until(config, pending())
+}
+
+fn routes() -> Router<Arc<Database>> {
+    let page = |route: MethodRouter<_>| {
+        route.fallback(async || (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "GET, HEAD")]))
+    };
+    let routes = Router::new()
+        .route("/rpc", post(call).layer(DefaultBodyLimit::disable()))
+        .route("/", page(get(dashboard)))
+        .route("/health", page(get(health)))
+        .route("/ready", page(get(ready)))
+        .route("/metrics", page(get(metrics)));
+    #[cfg(feature = "pprof")]
+    let routes = routes.route("/debug/pprof", page(get(super::profile::profile)));
+    routes
+}
+
+fn json(status: StatusCode, body: Vec<u8>) -> Response {
+    (status, [(CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+async fn call(State(database): Node, headers: HeaderMap, body: Bytes) -> Response {
+    match continue_trace(&headers, answer(&database, &body)).await {
+        Some(answer) => json(StatusCode::OK, answer),
+        None => StatusCode::NO_CONTENT.into_response(),
+    }
+}
+
+/// Tells a client of JSON-RPC that the server has refused its request at a limit.
+async fn refusal_as_json_rpc(response: Response) -> Response {
+    let answer = match response.extensions().get::<Error>() {
+        Some(error) if error.kind() == ErrorKind::TooLarge => refused(format!(
+            "the request is too large; it can have at most {MAX_BODY_BYTES} bytes"
+        )),
+        Some(error) if error.kind() == ErrorKind::Unavailable => {
+            let text = "not done: this node has too many connections or large requests; close the unused connections, and try again";
+            failed(None, RpcError::new(-32000, text))
+        }
+        Some(_) | None => return response,
+    };
+    json(response.status(), encode(&answer))
+}
+
+/// A node that cannot serve is not healthy either.
+async fn health(node: Node) -> Response {
+    match node.problems() {
+        problems if problems.is_empty() => ready(node).await,
+        problems => verdict(&problems),
+    }
+}
+
+async fn ready(node: Node) -> Response {
+    verdict(&node.why_not_ready().await)
+}
+
+fn verdict(reasons: &[String]) -> Response {
+    match reasons.is_empty() {
+        true => "ok\n".into_response(),
+        false => (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n").into_response(),
+    }
+}
+
+async fn metrics(node: Node) -> Response {
+    node.metrics.problems.set(node.problems().len() as i64);
+    match node.metrics.text(node.region_metrics()) {
+        Ok(text) => ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+async fn dashboard() -> Response {
+    let headers = [
+        (CONTENT_TYPE, "text/html; charset=utf-8"),
+        (CONTENT_SECURITY_POLICY, POLICY),
+        (CACHE_CONTROL, "no-cache"),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    let page = DASHBOARD.replace("/* MAP */", almadia_http::MAP_SCRIPT);
+    (headers, page).into_response()
+}
