@@ -86,7 +86,8 @@ pub enum TraceError {
     /// The input does not begin with the header of a trace.
     #[error(
         "this is no trace file: its first line must be like {{\"almadia_trace\":{}, ...}}. Create a \
-         trace with `Cluster::take_trace`, a `TraceRecorder` or `five_mem_node --trace FILE`",
+         trace with `Cluster::take_trace`, a `TraceRecorder` or `five_mem_node --trace FILE`. \
+         If it is a trace, save it as UTF-8",
         Trace::FORMAT
     )]
     NotATrace,
@@ -215,7 +216,12 @@ impl Trace {
         let mut input = Text::new(input);
         let mut line = Vec::new();
         let first = input.by_ref().take(MAX_HEADER_BYTES);
-        { first }.read_until(b'\n', &mut line)?;
+        match { first }.read_until(b'\n', &mut line) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                return Err(TraceError::NotATrace);
+            }
+            read => read?,
+        };
         let is_object = line.trim_ascii_start().starts_with(b"{");
         let version = serde_json::from_slice(&line).ok().filter(|_| is_object);
         let version: Version = version.ok_or(TraceError::NotATrace)?;

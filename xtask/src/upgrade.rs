@@ -77,7 +77,6 @@ fn build(
 package = {{ name = "{name}", edition = "2024" }}
 bin = [{{ name = "{name}", path = {program} }}]
 profile.dev.debug = false
-lints.rust.deprecated = "allow"
 
 [dependencies]
 almadia-host.path = {host}

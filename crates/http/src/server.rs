@@ -268,7 +268,8 @@ impl<M: Machine> Api<M> {
     ///
     /// They have no time limit, and continue if their client disconnects. Without tokens, a request
     /// of a web page must name the server by an IP address, as `localhost`, as in
-    /// [`listen`](ServerConfig::listen), or as in its certificate.
+    /// [`listen`](ServerConfig::listen), or as in its certificate. Without TLS, a GET of a page looks
+    /// like that of any program. So return no secrets to a GET that needs no credentials.
     pub const fn only_own_routes(mut self) -> Self {
         self.has_only_own_routes = true;
         self

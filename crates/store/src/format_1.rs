@@ -46,15 +46,15 @@ impl Convert {
             return Err(format!("{output} exists already; name a new file").into());
         }
         let inputs = self.inputs()?;
-        // With this name, the next attempt removes what a killed one has left.
-        let mut work = self.output.clone().into_os_string();
-        work.push(".converting");
-        let work = PathBuf::from(work);
+        // With these names, the next attempt removes what a killed one has left, and nothing else.
+        let mut folder = self.output.clone().into_os_string();
+        folder.push(".converting");
+        let work = Path::new(&folder).join("almadia-store-copies");
         drop(fs::remove_dir_all(&work));
-        let created = DirBuilder::new().mode(0o700).create(&work);
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&work);
         created.map_err(|error| format!("{}: {error}", work.display()))?;
         let result = convert(&inputs, &work).and_then(|it| Ok(persist(it, &self.output)?));
-        drop(fs::remove_dir_all(&work));
+        drop(fs::remove_dir_all(&work).and_then(|()| fs::remove_dir(folder)));
         result?;
         println!(
             "{output} has all data; start a new cluster with `restore`, and never start the old nodes again"

@@ -169,6 +169,36 @@ async fn the_majority_is_that_of_the_latest_members() {
 }
 
 #[test]
+fn an_incomplete_copy_does_not_count() {
+    for (lost, reason) in [
+        ("state", "do not fit"),
+        ("log", "do not fit"),
+        ("state and log", "no majority"),
+    ] {
+        let old = Old::new("1-stages", "lagging");
+        if lost.contains("state") {
+            fs::write(old.folder.join("1/state.redb"), "").unwrap();
+        }
+        if lost.contains("log") {
+            fs::remove_dir_all(old.folder.join("1/log")).unwrap();
+            fs::create_dir(old.folder.join("1/log")).unwrap();
+        }
+        let error = old.convert("13").unwrap_err();
+        assert!(error.contains(reason), "{lost}: {error}");
+    }
+}
+
+#[test]
+fn other_files_in_the_folder_for_the_copies_stay() {
+    let mut old = Old::new("1-stages", "lagging");
+    let folder = old.backup().with_extension("converting");
+    fs::rename(std::mem::replace(&mut old.folder, folder.clone()), folder).unwrap();
+    let before = files_in(&old.folder);
+    assert!(old.command("13").output().unwrap().status.success());
+    assert!(files_in(&old.folder) == before);
+}
+
+#[test]
 fn running_nodes_newer_data_and_existing_files_are_refused() {
     let old = Old::new("1-stages", "lagging");
     let lock = fs::File::open(old.folder.join("1/lock")).unwrap();

@@ -62,7 +62,7 @@ async fn wait_for_members(client: &mut Client, ids: &[&str]) {
     }
 }
 
-/// Reads a backup as the client of an earlier release does.
+/// Reads a backup that consists of records.
 async fn backup_without_stream(client: &mut Client) -> Vec<u8> {
     let backup = client.call("cluster.backup", json!({})).await.unwrap()["backup"].clone();
     let mut file = Vec::new();
@@ -100,7 +100,7 @@ async fn both_formats_of_a_backup_have_the_regions_that_split_meanwhile() {
     splits.await.unwrap();
     // The restores below need both files unchanged.
     let refused = cli(&cluster.nodes[2].client, &["backup", &files[1]]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("another release"));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("another format"));
     let appended = std::fs::File::options().append(true).open(&files[0]);
     let mut backup = std::process::Command::new(PROGRAM);
     backup.args(["cli", "--node", &cluster.nodes[2].client, "backup", "-"]);

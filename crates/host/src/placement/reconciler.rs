@@ -151,7 +151,7 @@ struct ReplicaFailure {
 
 /// A replica has just begun to work after a failure. Another failure before `until` continues the
 /// earlier one.
-struct Probation {
+struct ReplicaProbation {
     failed_since: Tick,
     until: Tick,
 }
@@ -165,7 +165,7 @@ pub(crate) struct Reconciler {
     incarnations: IdMap<GroupId, Box<Incarnation>>,
     failures: SortedMap<GroupId, ReplicaFailure>,
     /// The replicas that have failed recently, and work again.
-    on_probation: SortedMap<GroupId, Probation>,
+    on_probation: SortedMap<GroupId, ReplicaProbation>,
     /// The groups that have to be reviewed in this round, and at the next tick.
     pub(crate) due: BTreeSet<GroupId>,
     waiting: BTreeSet<GroupId>,

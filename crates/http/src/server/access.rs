@@ -213,7 +213,10 @@ impl Access {
         // A site can let its own name point to this machine.
         if let Some(is_own) = &self.names {
             let is_known = |host: &str| host.parse::<IpAddr>().is_ok() || is_own(host);
-            if request.headers.contains_key(ORIGIN) && !has_host(request, is_known) {
+            let is_browser = [ORIGIN.as_str(), "sec-fetch-site"]
+                .iter()
+                .any(|it| request.headers.contains_key(*it));
+            if is_browser && !has_host(request, is_known) {
                 return forbidden(
                     "open this page with the IP address of the server, or with a name in its certificate",
                 );

@@ -35,14 +35,18 @@ pub(super) async fn receive(
     };
     let announced = within_limit(body.size_hint().lower())?;
     let mut share = reserve(announced).await?;
+    let mut reserved = announced.max(SMALL_BYTES);
     let arrival = async {
         let mut bytes = Vec::with_capacity(announced);
         while let Some(frame) = body.frame().await {
             let broken = |it| Error::invalid(format!("the body cannot be read: {it}"));
             let chunk = frame.map_err(broken)?.into_data().unwrap_or_default();
             // A body in chunks announces no size.
-            if within_limit((bytes.len() + chunk.len()) as u64)? > SMALL_BYTES && share.is_none() {
-                share = reserve(max).await?;
+            let size = within_limit((bytes.len() + chunk.len()) as u64)?;
+            if size > reserved {
+                reserved = max.min(2 * size);
+                drop(share.take());
+                share = reserve(reserved).await?;
             }
             bytes.extend_from_slice(&chunk);
         }

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -34,6 +35,8 @@ use super::stopping::Phase;
 use crate::error::{Error, ErrorKind};
 
 const MAX_HEAD_BYTES: usize = 64 << 10;
+/// Any stranger can begin a handshake, so a long timeout of requests does not apply to it.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 const TLS_BUFFER_BYTES: usize = 32 << 10;
 
 /// What all connections of a server share.
@@ -127,7 +130,11 @@ impl Shared {
             };
             let handshake =
                 tls.accept_with(socket, |it| it.set_buffer_limit(Some(TLS_BUFFER_BYTES)));
-            match Box::pin(handshake.into_fallible()).await {
+            let Ok(result) = Box::pin(timeout(HANDSHAKE_TIME, handshake.into_fallible())).await
+            else {
+                return;
+            };
+            match result {
                 Ok(stream) => self.converse(Box::new(stream), (&seat, peer), ending).await,
                 Err((error, mut socket)) => {
                     refusal::handshake_failed(peer, &error);

@@ -27,7 +27,9 @@ use crate::telemetry::continue_trace;
 
 /// The maximum size of a request's body, in bytes.
 const MAX_BODY_BYTES: usize = 8 << 20;
-/// The time for the arrival of a request. A connection that is idle for this time is closed.
+/// The time for the arrival of a request.
+const ARRIVAL: Duration = Duration::from_secs(60);
+/// A connection that is idle for this time is closed.
 const IDLE: Duration = Duration::from_secs(300);
 /// The dashboard, which becomes a single file with the script of the map.
 const DASHBOARD: &str = include_str!("dashboard.html");
@@ -53,7 +55,8 @@ pub(crate) fn serve(
     config.limits.body_bytes = MAX_BODY_BYTES;
     // An import sends many large batches at once.
     config.limits.memory_bytes = 1 << 30;
-    (config.limits.timeout, config.limits.idle_timeout) = (IDLE, IDLE);
+    (config.limits.timeout, config.limits.idle_timeout) = (ARRIVAL, IDLE);
+    config.limits.connections = 60_000;
     Api::new(&database.first)
         .only_own_routes()
         .open_routes(routes().with_state(database))

@@ -13,7 +13,7 @@ use raft_engine::{Config, Engine, RecoveryMode};
 use serde::Deserialize;
 
 use super::entry::RawEntry;
-use super::replica::{Description, Plan, Replica};
+use super::replica::{BEGIN, Description, FINAL, Plan, Replica};
 use crate::Failure;
 use crate::directory::{self, Identity};
 use crate::region::RegionId;
@@ -21,6 +21,8 @@ use crate::state::State;
 
 // The keys of a region in the log.
 const HARD_STATE: &[u8] = b"hard state";
+/// The term and the index of the entry before the log, in eight little-endian bytes each.
+const CUT: &[u8] = b"cut";
 /// The snapshot with which the log begins, until the state has it.
 const SNAPSHOT: &[u8] = b"snapshot";
 /// The node was removed from the region, and deletes or has deleted its replica.
@@ -80,6 +82,7 @@ pub(super) struct Node {
     pub(super) id: u64,
     log: Engine,
     pub(super) replicas: BTreeMap<RegionId, Replica>,
+    was_empty: bool,
 }
 
 impl Node {
@@ -100,6 +103,7 @@ impl Node {
                 ..Config::default()
             })?,
             replicas: BTreeMap::new(),
+            was_empty: true,
         };
         let state = State::open(&copy.join("state.redb"))?;
         for (id, stored) in state.old_regions()? {
@@ -123,12 +127,40 @@ impl Node {
                 node.replicas.insert(id, replica);
             }
         }
-        Ok(node)
+        node.was_empty = node.replicas.is_empty();
+        let in_log = node.log.raft_groups().into_iter().map(RegionId);
+        match in_log.chain(node.replicas.keys().copied()).find(|&it| !node.is_whole(it)) {
+            Some(id) => Err(format!(
+                "its log and its state do not fit together in region {id}; copy the whole directory again, or omit it"
+            ).into()),
+            None => Ok(node),
+        }
     }
 
-    /// Returns whether the node has all entries of the region that it has ever acknowledged.
+    /// Returns false if the state or the log has lost data that the other one refers to.
+    fn is_whole(&self, id: RegionId) -> bool {
+        let cut = self
+            .log
+            .get(id.0, CUT)
+            .and_then(|it| it.last_chunk().copied());
+        let cut = cut.map_or(0, u64::from_le_bytes);
+        let last = self.log.last_index(id.0).unwrap_or(0).max(cut);
+        match self.replicas.get(&id).map(|it| it.applied.id()) {
+            Some(FINAL) => true,
+            // A crash can come before a new region has a log.
+            Some(applied) => (cut..=last.max(BEGIN.index.0)).contains(&applied.index.0),
+            None => last == 0 || self.is_removed(id),
+        }
+    }
+
+    fn is_removed(&self, id: RegionId) -> bool {
+        REMOVED.iter().any(|it| self.log.get(id.0, it).is_some())
+    }
+
+    /// Returns whether the node has all entries of the region that it has ever acknowledged. A
+    /// node without any region may have lost its directory.
     pub(super) fn remembers(&self, id: RegionId) -> bool {
-        self.replicas.contains_key(&id) || REMOVED.iter().all(|it| self.log.get(id.0, it).is_none())
+        self.replicas.contains_key(&id) || !(self.was_empty || self.is_removed(id))
     }
 
     /// Returns the last entry that the node has stored or applied, if it has a replica.

@@ -14,7 +14,9 @@ use crate::region::{KeyRange, Region, RegionId};
 use crate::state::{RegionMachine, State};
 
 /// The position at which the log of each region begins.
-const BEGIN: LogId = LogId::new(1, 1);
+pub(super) const BEGIN: LogId = LogId::new(1, 1);
+/// The position of a replica to which no other one can add anything.
+pub(super) const FINAL: LogId = LogId::new(u64::MAX, u64::MAX);
 /// The description of a region has an address for this id after the region has ended.
 const ENDED: u64 = 0;
 
@@ -98,7 +100,7 @@ impl Replica {
     /// other replica can have more.
     pub(super) fn converted(id: RegionId, state: &Arc<State>, plan: &Plan) -> Self {
         let members = ConfState::of_voters(plan.members.keys().filter_map(|it| NodeId::new(*it)));
-        let applied = Applied::from_parts_unchecked(LogId::new(u64::MAX, u64::MAX), members);
+        let applied = Applied::from_parts_unchecked(FINAL, members);
         Self::new(id, state, applied)
     }
 

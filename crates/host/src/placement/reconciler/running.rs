@@ -1,6 +1,8 @@
 //! What a running replica does for the moves of its group, and what it reports about its health.
 
-use super::{Probation, Reconciler, ReconcilerContext, ReplicaStage, write_replica_metadata};
+use super::{
+    Reconciler, ReconcilerContext, ReplicaProbation, ReplicaStage, write_replica_metadata,
+};
 use crate::group::{GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{RESERVED, ReplicaId, recovery_term_of};
@@ -94,7 +96,7 @@ impl Reconciler {
             None
         };
         if let Some(failure) = ended.filter(|it| it.error.is_some()) {
-            let probation = Probation {
+            let probation = ReplicaProbation {
                 failed_since: failure.since,
                 until: now + STABLE_RUN_TICKS,
             };
