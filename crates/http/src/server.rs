@@ -61,6 +61,7 @@ use std::time::Duration;
 
 use almadia_host::{Feed, Machine, Placeable, Policy, Replicated, Service, ServiceHandle};
 use axum::Router;
+use axum::response::Response;
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 
@@ -69,7 +70,7 @@ use self::access::Role;
 use self::budget::Process;
 pub use self::config::{Limits, ServerConfig};
 use self::credentials::Credentials;
-use self::gate::Gate;
+use self::gate::{Describe, Gate};
 use self::listener::Listener;
 use self::openapi::Schemas;
 pub use self::resources::raise_file_limit;
@@ -95,7 +96,7 @@ pub struct Api<M> {
     admin: Option<Guard>,
     authorize: Option<Authorize>,
     own: Vec<(Router, Role)>,
-    has_only_own_routes: bool,
+    own_protocol: Option<Describe>,
     listener: Option<std::net::TcpListener>,
     wrappers: Vec<Wrapper>,
     schemas: Schemas,
@@ -118,7 +119,7 @@ impl<M: Machine> Api<M> {
             admin: None,
             authorize: None,
             own: Vec::new(),
-            has_only_own_routes: false,
+            own_protocol: None,
             listener: None,
             wrappers: Vec::new(),
             schemas: Schemas::default(),
@@ -270,8 +271,11 @@ impl<M: Machine> Api<M> {
     /// of a web page must name the server by an IP address, as `localhost`, as in
     /// [`listen`](ServerConfig::listen), or as in its certificate. Without TLS, a GET of a page looks
     /// like that of any program. So return no secrets to a GET that needs no credentials.
-    pub const fn only_own_routes(mut self) -> Self {
-        self.has_only_own_routes = true;
+    ///
+    /// When the server refuses a request, for example at a limit, `describe` can return the response
+    /// in the format of your protocol.
+    pub const fn only_own_routes(mut self, describe: fn(&Error) -> Option<Response>) -> Self {
+        self.own_protocol = Some(describe);
         self
     }
 
@@ -323,7 +327,7 @@ impl<M: Machine> Api<M> {
             None => access,
         };
         let access = (access, self.authorize.clone());
-        let gate = Gate::new(access, limits, Duration::ZERO, self.has_only_own_routes);
+        let gate = Gate::new(access, limits, Duration::ZERO, self.own_protocol);
         self.assemble(&gate, |it| it)
     }
 
@@ -342,7 +346,7 @@ impl<M: Machine> Api<M> {
             .own
             .into_iter()
             .map(|(routes, role)| own::guarded(routes, role, gate));
-        let router = match self.has_only_own_routes {
+        let router = match self.own_protocol.is_some() {
             true => own.fold(Router::new(), Router::merge),
             false => complete(own.fold(router::router(all, self.schemas, gate), Router::merge)),
         };
@@ -399,7 +403,7 @@ impl<M: Machine> Api<M> {
         let (has_tenants, has_operators) = (self.authorize.is_some(), self.admin.is_some());
         let credentials = Credentials::read(&config, address, has_tenants, has_operators)?;
         let usual_delay = STOP_DELAY * u32::from(!address.ip().is_loopback());
-        let access = match self.has_only_own_routes {
+        let access = match self.own_protocol.is_some() {
             true => credentials.access.clone().with_names(credentials.names()),
             false => credentials.access.clone(),
         };
@@ -407,7 +411,7 @@ impl<M: Machine> Api<M> {
             (access, self.authorize.clone()),
             config.stop_delay.unwrap_or(usual_delay),
         );
-        let gate = Gate::new(access, limits, delay, self.has_only_own_routes);
+        let gate = Gate::new(access, limits, delay, self.own_protocol);
         let router = self.assemble(&gate, |it| it.fallback(router::unknown));
         let Limits {
             connections,

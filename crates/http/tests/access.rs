@@ -246,7 +246,7 @@ async fn own_routes_alone_have_any_path_and_time_but_refuse_other_sites() {
     let limit = std::time::Duration::from_secs(1);
     let slow = axum::routing::get(move || tokio::time::sleep(2 * limit));
     let routes = axum::Router::new().route("/ready", slow);
-    let extend = |it: almadia_http::Api<_>| it.only_own_routes().open_routes(routes);
+    let extend = |it: almadia_http::Api<_>| it.only_own_routes(|_| None).open_routes(routes);
     let single = Single::start_with(extend, |config, _| config.limits.timeout = limit).await;
     assert_eq!(single.send("GET /live", &[], "").await.status, 404);
     assert_eq!(

@@ -208,7 +208,7 @@ impl Shared {
     ) {
         let mut builder = http1::Builder::new();
         builder
-            .half_close(self.gate.is_patient)
+            .half_close(self.gate.own_protocol.is_some())
             .header_read_timeout(None)
             .max_buf_size(MAX_HEAD_BYTES);
         let service = service_fn(|request| self.respond(request, own));

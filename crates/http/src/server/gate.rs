@@ -7,6 +7,7 @@ use axum::extract::{FromRequestParts, Path};
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
+use axum::response::Response;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -19,14 +20,17 @@ use super::stopping::Stop;
 use super::tenants::{Attempt, Authorize, Operation};
 use crate::error::{Error, ErrorKind};
 
+/// Returns the response to a refused request, in a protocol of the user.
+pub(super) type Describe = fn(&Error) -> Option<Response>;
+
 pub(super) struct Gate {
     access: Access,
     authorize: Option<Authorize>,
     pub(super) limits: Limits,
     pub(super) memory: Memory,
     pub(super) stop: Stop,
-    /// Whether requests have no time limit, and outlast their clients.
-    pub(super) is_patient: bool,
+    /// With this, requests have no time limit, and outlast their clients.
+    pub(super) own_protocol: Option<Describe>,
 }
 
 impl Gate {
@@ -34,13 +38,13 @@ impl Gate {
         (access, authorize): (Access, Option<Authorize>),
         limits: Limits,
         stop_delay: Duration,
-        is_patient: bool,
+        own_protocol: Option<Describe>,
     ) -> Arc<Self> {
         Arc::new(Self {
             access,
             authorize,
             limits,
-            is_patient,
+            own_protocol,
             memory: Memory::new(limits.memory_bytes),
             stop: Stop::new(stop_delay, limits.timeout),
         })

@@ -24,7 +24,7 @@ async fn serve(gate: &Gate, role: Role, request: Request, route: Next) -> Outcom
     }
     let (bytes, _share) = body::receive(body, &gate.limits, Some(&gate.memory)).await?;
     let response = route.run(Request::from_parts(request, bytes.into()));
-    if gate.is_patient {
+    if gate.own_protocol.is_some() {
         return Ok(response.await);
     }
     let late = |_| Error::unavailable("the route has not answered in time").maybe_applied(true);
@@ -43,7 +43,12 @@ pub(super) fn guarded(routes: Router, role: Role, gate: &Arc<Gate>) -> Router {
             let from = client_address(request.extensions());
             let is_idempotent = request.method().is_idempotent();
             let outcome = caught(serve(&gate, role, request, route)).await;
-            let mut response = outcome.unwrap_or_else(|error| failed(error, from));
+            let mut response = outcome.unwrap_or_else(|error| {
+                let own = gate.own_protocol.and_then(|describe| describe(&error));
+                // This also counts and logs the refusal.
+                let usual = failed(error, from);
+                own.unwrap_or(usual)
+            });
             let error = response.extensions().get::<Error>();
             // The handler can have chosen another status.
             let error = error.filter(|it| !is_idempotent && it.status() == response.status());

@@ -8,16 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use almadia_http::axum::Router;
-use almadia_http::axum::extract::{DefaultBodyLimit, State};
+use almadia_http::axum::extract::{Request, State};
+use almadia_http::axum::http::StatusCode;
 use almadia_http::axum::http::header::{
     ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
 };
-use almadia_http::axum::http::{HeaderMap, StatusCode};
-use almadia_http::axum::middleware::map_response;
 use almadia_http::axum::response::{IntoResponse as _, Response};
 use almadia_http::axum::routing::{MethodRouter, get, post};
 use almadia_http::{Api, Error, ErrorKind, ServerConfig};
-use bytes::Bytes;
+use http_body_util::BodyExt as _;
 
 use super::{RpcError, answer, encode, failed, refused};
 use crate::database::Database;
@@ -58,9 +57,8 @@ pub(crate) fn serve(
     (config.limits.timeout, config.limits.idle_timeout) = (ARRIVAL, IDLE);
     config.limits.connections = 60_000;
     Api::new(&database.first)
-        .only_own_routes()
+        .only_own_routes(refusal_as_json_rpc)
         .open_routes(routes().with_state(database))
-        .wrap(|it| it.layer(map_response(refusal_as_json_rpc)))
         .listener(listener)
         .serve_until(config, pending())
 }
@@ -70,7 +68,7 @@ fn routes() -> Router<Arc<Database>> {
         route.fallback(async || (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "GET, HEAD")]))
     };
     let routes = Router::new()
-        .route("/rpc", post(call).layer(DefaultBodyLimit::disable()))
+        .route("/rpc", post(call))
         .route("/", page(get(dashboard)))
         .route("/health", page(get(health)))
         .route("/ready", page(get(ready)))
@@ -84,26 +82,27 @@ fn json(status: StatusCode, body: Vec<u8>) -> Response {
     (status, [(CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-async fn call(State(database): Node, headers: HeaderMap, body: Bytes) -> Response {
-    match continue_trace(&headers, answer(&database, &body)).await {
+async fn call(State(database): Node, request: Request) -> Response {
+    // The server has received the whole body, so this cannot fail.
+    let (head, body) = request.into_parts();
+    let body = body.collect().await.map(|it| it.to_bytes());
+    match continue_trace(&head.headers, answer(&database, &body.unwrap_or_default())).await {
         Some(answer) => json(StatusCode::OK, answer),
         None => StatusCode::NO_CONTENT.into_response(),
     }
 }
 
 /// Tells a client of JSON-RPC that the server has refused its request at a limit.
-async fn refusal_as_json_rpc(response: Response) -> Response {
-    let answer = match response.extensions().get::<Error>() {
-        Some(error) if error.kind() == ErrorKind::TooLarge => refused(format!(
-            "the request is too large; it can have at most {MAX_BODY_BYTES} bytes"
-        )),
-        Some(error) if error.kind() == ErrorKind::Unavailable => {
-            let text = "not done: this node has too many connections or large requests; close the unused connections, and try again";
-            failed(None, RpcError::new(-32000, text))
-        }
-        Some(_) | None => return response,
-    };
-    json(response.status(), encode(&answer))
+fn refusal_as_json_rpc(error: &Error) -> Option<Response> {
+    if error.kind() == ErrorKind::TooLarge {
+        let text = format!("the request is too large; it can have at most {MAX_BODY_BYTES} bytes");
+        return Some(json(StatusCode::PAYLOAD_TOO_LARGE, encode(&refused(text))));
+    }
+    (error.kind() == ErrorKind::Unavailable).then(|| {
+        let text = "not done: this node has too many connections or large requests; close the unused connections, and try again";
+        let answer = failed(None, RpcError::new(-32000, text));
+        json(StatusCode::SERVICE_UNAVAILABLE, encode(&answer))
+    })
 }
 
 /// A node that cannot serve is not healthy either.
