@@ -157,7 +157,7 @@ fn describe((group, content): (GroupId, Content)) -> String {
     format!("{group}: {to} gets from {from} in term {term}: {what}")
 }
 
-/// A call of a client, for [`World::call`]. Machines are numbered from 1.
+/// A call of a client, for [`World::call`](super::World::call). Machines are numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Call {
