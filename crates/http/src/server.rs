@@ -61,7 +61,9 @@ use std::time::Duration;
 
 use almadia_host::{Feed, Machine, Placeable, Policy, Replicated, Service, ServiceHandle};
 use axum::Router;
+use axum::http::request::Parts;
 use axum::response::Response;
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 
@@ -70,7 +72,7 @@ use self::access::Role;
 use self::budget::Process;
 pub use self::config::{Limits, ServerConfig};
 use self::credentials::Credentials;
-use self::gate::{Describe, Gate};
+use self::gate::{Gate, Protocol};
 use self::listener::Listener;
 use self::openapi::Schemas;
 pub use self::resources::raise_file_limit;
@@ -96,7 +98,7 @@ pub struct Api<M> {
     admin: Option<Guard>,
     authorize: Option<Authorize>,
     own: Vec<(Router, Role)>,
-    own_protocol: Option<Describe>,
+    own_protocol: Option<Arc<Protocol>>,
     listener: Option<std::net::TcpListener>,
     wrappers: Vec<Wrapper>,
     schemas: Schemas,
@@ -264,18 +266,23 @@ impl<M: Machine> Api<M> {
         self
     }
 
-    /// Omits all routes of this crate, for a program with a protocol of its own. Your routes can
-    /// then have any path, such as `/ready`.
-    ///
-    /// They have no time limit, and continue if their client disconnects. Without tokens, a request
-    /// of a web page must name the server by an IP address, as `localhost`, as in
-    /// [`listen`](ServerConfig::listen), or as in its certificate. Without TLS, a GET of a page looks
-    /// like that of any program. So return no secrets to a GET that needs no credentials.
+    /// Replaces all routes and layers by `answer`, for a program with a protocol of its own. It gets
+    /// each request with its whole body, within the limits of the server, and needs no token. It has
+    /// no time limit, and continues if its client disconnects.
     ///
     /// When the server refuses a request, for example at a limit, `describe` can return the response
     /// in the format of your protocol.
-    pub const fn only_own_routes(mut self, describe: fn(&Error) -> Option<Response>) -> Self {
-        self.own_protocol = Some(describe);
+    ///
+    /// Without files for tokens, a web page must name the server by an IP address, as `localhost`, as
+    /// in [`listen`](ServerConfig::listen), or as in its certificate. Without TLS, a GET of a page
+    /// looks like that of any program. So return no secrets to a GET that needs no credentials.
+    pub fn own_protocol<F: Future<Output = Response> + Send + 'static>(
+        mut self,
+        answer: impl Fn(Parts, Bytes) -> F + Send + Sync + 'static,
+        describe: fn(&Error) -> Option<Response>,
+    ) -> Self {
+        let answer = Box::new(move |head, body| answer(head, body).boxed());
+        self.own_protocol = Some(Arc::new(Protocol { answer, describe }));
         self
     }
 
@@ -327,13 +334,16 @@ impl<M: Machine> Api<M> {
             None => access,
         };
         let access = (access, self.authorize.clone());
-        let gate = Gate::new(access, limits, Duration::ZERO, self.own_protocol);
+        let gate = Gate::new(access, limits, Duration::ZERO, self.own_protocol.clone());
         self.assemble(&gate, |it| it)
     }
 
     /// `complete` sees the router before the layers of the user.
     fn assemble(self, gate: &Arc<Gate>, complete: fn(Router) -> Router) -> Router {
         refusal::register_counter();
+        if let Some(protocol) = self.own_protocol {
+            return own::router_of(protocol, Arc::clone(gate));
+        }
         let (host, services) = (self.host.admin(), Arc::new(self.services));
         let mut all = calls::routes(&host, gate, Arc::clone(&services), &self.schemas);
         all.extend(monitoring::probes(&host, Arc::clone(gate)));
@@ -346,10 +356,7 @@ impl<M: Machine> Api<M> {
             .own
             .into_iter()
             .map(|(routes, role)| own::guarded(routes, role, gate));
-        let router = match self.own_protocol.is_some() {
-            true => own.fold(Router::new(), Router::merge),
-            false => complete(own.fold(router::router(all, self.schemas, gate), Router::merge)),
-        };
+        let router = complete(own.fold(router::router(all, self.schemas, gate), Router::merge));
         self.wrappers
             .into_iter()
             .fold(router, |router, wrap| wrap(router))
@@ -411,7 +418,7 @@ impl<M: Machine> Api<M> {
             (access, self.authorize.clone()),
             config.stop_delay.unwrap_or(usual_delay),
         );
-        let gate = Gate::new(access, limits, delay, self.own_protocol);
+        let gate = Gate::new(access, limits, delay, self.own_protocol.clone());
         let router = self.assemble(&gate, |it| it.fallback(router::unknown));
         let Limits {
             connections,

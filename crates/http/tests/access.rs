@@ -242,17 +242,16 @@ async fn an_authority_of_clients_needs_a_certificate_of_the_server() {
 }
 
 #[tokio::test]
-async fn own_routes_alone_have_any_path_and_time_but_refuse_other_sites() {
+async fn an_own_protocol_has_any_path_and_time_but_refuses_other_sites() {
     let limit = std::time::Duration::from_secs(1);
-    let slow = axum::routing::get(move || tokio::time::sleep(2 * limit));
-    let routes = axum::Router::new().route("/ready", slow);
-    let extend = |it: almadia_http::Api<_>| it.only_own_routes(|_| None).open_routes(routes);
+    let slow = move |_, _| async move {
+        tokio::time::sleep(2 * limit).await;
+        axum::response::Response::new("own".into())
+    };
+    let extend = |it: almadia_http::Api<_>| it.own_protocol(slow, |_| None);
     let single = Single::start_with(extend, |config, _| config.limits.timeout = limit).await;
-    assert_eq!(single.send("GET /live", &[], "").await.status, 404);
-    assert_eq!(
-        single.send("GET /ready", &["host: a"], "").await.status,
-        200
-    );
+    let answer = single.send("GET /ready", &["host: a"], "").await;
+    assert_eq!((answer.status, &*answer.body), (200, "own"));
     let page = single.send("GET /ready", &["host: a", "origin: http://a"], "");
     assert_eq!(page.await.status, 403);
 }

@@ -28,6 +28,7 @@ use tower_service::Service;
 
 use super::failure::PROBLEM;
 use super::gate::Gate;
+use super::own;
 use super::refusal::{self, Refusal};
 use super::seat::{SPARE_TIME, Seat};
 use super::socket::Socket;
@@ -79,14 +80,14 @@ impl Drop for Tracked {
 }
 
 /// The limit of hyper is not exact, because it applies only between two reads.
-fn refuse_large_head(request: &Request<Incoming>) -> Option<Response<Body>> {
+fn refuse_large_head(request: &Request<Incoming>, peer: SocketAddr) -> Option<Response<Body>> {
     let target = request.uri().path_and_query();
     let headers = request.headers().iter();
     let lines = headers.map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
     (lines.sum::<usize>() + target.map_or(0, |it| it.as_str().len()) > MAX_HEAD_BYTES).then(|| {
         let text = "the head of the request has more than 64 KiB. Send a long question with POST";
         let error = Error::new(ErrorKind::TooLarge, text);
-        refusal::record(&error, refusal::client_address(request.extensions()));
+        refusal::record(&error, Some(peer));
         error.respond_with(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)
     })
 }
@@ -184,11 +185,17 @@ impl Shared {
     ) -> Result<Response<Tracked>, Infallible> {
         seat.begin_request();
         let has_body = !request.body().is_end_stream();
-        request.extensions_mut().insert(Arc::clone(seat));
-        request.extensions_mut().insert(ConnectInfo(peer));
-        let mut response = match refuse_large_head(&request) {
-            Some(refusal) => refusal,
-            None => self.router.clone().call(request).await?,
+        let mut response = match (refuse_large_head(&request, peer), &self.gate.own_protocol) {
+            (Some(refusal), _) => refusal,
+            (None, Some(protocol)) => {
+                let request = request.map(Body::new);
+                own::answer((protocol, &self.gate), request, Some(peer), seat.is_spare).await
+            }
+            (None, None) => {
+                request.extensions_mut().insert(Arc::clone(seat));
+                request.extensions_mut().insert(ConnectInfo(peer));
+                self.router.clone().call(request).await?
+            }
         };
         seat.begin_response(has_body && !response.status().is_success());
         // Otherwise a stranger could keep its place by repeating a wrong request.

@@ -8,6 +8,8 @@ use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::response::Response;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -20,8 +22,11 @@ use super::stopping::Stop;
 use super::tenants::{Attempt, Authorize, Operation};
 use crate::error::{Error, ErrorKind};
 
-/// Returns the response to a refused request, in a protocol of the user.
-pub(super) type Describe = fn(&Error) -> Option<Response>;
+/// The arguments of [`Api::own_protocol`](crate::Api::own_protocol).
+pub(super) struct Protocol {
+    pub(super) answer: Box<dyn Fn(Parts, Bytes) -> BoxFuture<'static, Response> + Send + Sync>,
+    pub(super) describe: fn(&Error) -> Option<Response>,
+}
 
 pub(super) struct Gate {
     access: Access,
@@ -29,8 +34,7 @@ pub(super) struct Gate {
     pub(super) limits: Limits,
     pub(super) memory: Memory,
     pub(super) stop: Stop,
-    /// With this, requests have no time limit, and outlast their clients.
-    pub(super) own_protocol: Option<Describe>,
+    pub(super) own_protocol: Option<Arc<Protocol>>,
 }
 
 impl Gate {
@@ -38,7 +42,7 @@ impl Gate {
         (access, authorize): (Access, Option<Authorize>),
         limits: Limits,
         stop_delay: Duration,
-        own_protocol: Option<Describe>,
+        own_protocol: Option<Arc<Protocol>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             access,

@@ -1,16 +1,18 @@
-//! Gives the routes of the user the checks and the limits of ours.
+//! Gives the routes or the protocol of the user the checks and the limits of ours.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
+use axum::response::Response;
 use tokio::time::timeout;
 
 use super::access::Role;
 use super::body;
-use super::gate::Gate;
-use super::refusal::{client_address, count_response};
+use super::gate::{Gate, Protocol};
+use super::refusal::{Refusal, client_address, count_response};
 use super::routes::{Outcome, caught, failed};
 use super::tenants::Operation;
 use crate::error::Error;
@@ -24,9 +26,6 @@ async fn serve(gate: &Gate, role: Role, request: Request, route: Next) -> Outcom
     }
     let (bytes, _share) = body::receive(body, &gate.limits, Some(&gate.memory)).await?;
     let response = route.run(Request::from_parts(request, bytes.into()));
-    if gate.own_protocol.is_some() {
-        return Ok(response.await);
-    }
     let late = |_| Error::unavailable("the route has not answered in time").maybe_applied(true);
     timeout(gate.limits.timeout, response).await.map_err(late)
 }
@@ -43,12 +42,7 @@ pub(super) fn guarded(routes: Router, role: Role, gate: &Arc<Gate>) -> Router {
             let from = client_address(request.extensions());
             let is_idempotent = request.method().is_idempotent();
             let outcome = caught(serve(&gate, role, request, route)).await;
-            let mut response = outcome.unwrap_or_else(|error| {
-                let own = gate.own_protocol.and_then(|describe| describe(&error));
-                // This also counts and logs the refusal.
-                let usual = failed(error, from);
-                own.unwrap_or(usual)
-            });
+            let mut response = outcome.unwrap_or_else(|error| failed(error, from));
             let error = response.extensions().get::<Error>();
             // The handler can have chosen another status.
             let error = error.filter(|it| !is_idempotent && it.status() == response.status());
@@ -59,4 +53,38 @@ pub(super) fn guarded(routes: Router, role: Role, gate: &Arc<Gate>) -> Router {
             response
         }
     }))
+}
+
+/// Answers a request without a router, whose layers would cost more than a small call.
+pub(super) async fn answer(
+    (protocol, gate): (&Protocol, &Gate),
+    request: Request,
+    from: Option<SocketAddr>,
+    is_spare: bool,
+) -> Response {
+    let (head, body) = request.into_parts();
+    let outcome = caught(async {
+        let _call = gate.enter(Role::Open, &head)?;
+        if is_spare {
+            return Err(Refusal::Connections.error());
+        }
+        let (bytes, _share) = body::receive(body, &gate.limits, Some(&gate.memory)).await?;
+        Ok((protocol.answer)(head, bytes).await)
+    });
+    let response = outcome.await.unwrap_or_else(|error| {
+        let own = (protocol.describe)(&error);
+        // This also counts and logs the refusal.
+        let usual = failed(error, from);
+        own.unwrap_or(usual)
+    });
+    count_response(response.status());
+    response
+}
+
+/// Returns a protocol as a router, for the own server of a user.
+pub(super) fn router_of(protocol: Arc<Protocol>, gate: Arc<Gate>) -> Router {
+    Router::new().fallback(move |request: Request| async move {
+        let from = client_address(request.extensions());
+        answer((&protocol, &gate), request, from, false).await
+    })
 }

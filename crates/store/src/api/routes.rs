@@ -7,16 +7,14 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use almadia_http::axum::Router;
-use almadia_http::axum::extract::{Request, State};
-use almadia_http::axum::http::StatusCode;
 use almadia_http::axum::http::header::{
     ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
 };
+use almadia_http::axum::http::request::Parts;
+use almadia_http::axum::http::{Method, StatusCode};
 use almadia_http::axum::response::{IntoResponse as _, Response};
-use almadia_http::axum::routing::{MethodRouter, get, post};
 use almadia_http::{Api, Error, ErrorKind, ServerConfig};
-use http_body_util::BodyExt as _;
+use bytes::Bytes;
 
 use super::{RpcError, answer, encode, failed, refused};
 use crate::database::Database;
@@ -37,8 +35,6 @@ const DASHBOARD: &str = include_str!("dashboard.html");
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-type Node = State<Arc<Database>>;
-
 /// Returns the server for the clients of a node. It ends only if it cannot use its TLS files.
 pub(crate) fn serve(
     options: &Options,
@@ -57,39 +53,38 @@ pub(crate) fn serve(
     (config.limits.timeout, config.limits.idle_timeout) = (ARRIVAL, IDLE);
     config.limits.connections = 60_000;
     Api::new(&database.first)
-        .only_own_routes(refusal_as_json_rpc)
-        .open_routes(routes().with_state(database))
+        .own_protocol(
+            move |head, body| route(Arc::clone(&database), head, body),
+            refusal_as_json_rpc,
+        )
         .listener(listener)
         .serve_until(config, pending())
 }
 
-fn routes() -> Router<Arc<Database>> {
-    let page = |route: MethodRouter<_>| {
-        route.fallback(async || (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "GET, HEAD")]))
-    };
-    let routes = Router::new()
-        .route("/rpc", post(call))
-        .route("/", page(get(dashboard)))
-        .route("/health", page(get(health)))
-        .route("/ready", page(get(ready)))
-        .route("/metrics", page(get(metrics)));
-    #[cfg(feature = "pprof")]
-    let routes = routes.route("/debug/pprof", page(get(super::profile::profile)));
-    routes
+async fn route(database: Arc<Database>, head: Parts, body: Bytes) -> Response {
+    let allow = |methods| (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, methods)]).into_response();
+    let is_get = matches!(head.method, Method::GET | Method::HEAD);
+    match head.uri.path() {
+        "/rpc" if head.method == Method::POST => {
+            match continue_trace(&head.headers, answer(&database, &body)).await {
+                Some(answer) => json(StatusCode::OK, answer),
+                None => StatusCode::NO_CONTENT.into_response(),
+            }
+        }
+        "/rpc" => allow("POST"),
+        "/" | "/health" | "/ready" | "/metrics" if !is_get => allow("GET, HEAD"),
+        "/" => dashboard(),
+        "/health" => health(&database).await,
+        "/ready" => ready(&database).await,
+        "/metrics" => metrics(&database),
+        #[cfg(feature = "pprof")]
+        "/debug/pprof" if is_get => Box::pin(super::profile::profile(head.uri.clone())).await,
+        _ => StatusCode::NOT_FOUND.into_response(),
+    }
 }
 
 fn json(status: StatusCode, body: Vec<u8>) -> Response {
     (status, [(CONTENT_TYPE, "application/json")], body).into_response()
-}
-
-async fn call(State(database): Node, request: Request) -> Response {
-    // The server has received the whole body, so this cannot fail.
-    let (head, body) = request.into_parts();
-    let body = body.collect().await.map(|it| it.to_bytes());
-    match continue_trace(&head.headers, answer(&database, &body.unwrap_or_default())).await {
-        Some(answer) => json(StatusCode::OK, answer),
-        None => StatusCode::NO_CONTENT.into_response(),
-    }
 }
 
 /// Tells a client of JSON-RPC that the server has refused its request at a limit.
@@ -106,14 +101,14 @@ fn refusal_as_json_rpc(error: &Error) -> Option<Response> {
 }
 
 /// A node that cannot serve is not healthy either.
-async fn health(node: Node) -> Response {
+async fn health(node: &Database) -> Response {
     match node.problems() {
         problems if problems.is_empty() => ready(node).await,
         problems => verdict(&problems),
     }
 }
 
-async fn ready(node: Node) -> Response {
+async fn ready(node: &Database) -> Response {
     verdict(&node.why_not_ready().await)
 }
 
@@ -124,7 +119,7 @@ fn verdict(reasons: &[String]) -> Response {
     }
 }
 
-async fn metrics(node: Node) -> Response {
+fn metrics(node: &Database) -> Response {
     node.metrics.problems.set(node.problems().len() as i64);
     match node.metrics.text(node.region_metrics()) {
         Ok(text) => ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response(),
@@ -132,7 +127,7 @@ async fn metrics(node: Node) -> Response {
     }
 }
 
-async fn dashboard() -> Response {
+fn dashboard() -> Response {
     let headers = [
         (CONTENT_TYPE, "text/html; charset=utf-8"),
         (CONTENT_SECURITY_POLICY, POLICY),
