@@ -5,7 +5,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use almadia_host::{Bytes, Host, Placed, Placement, Policy, Replicated, Served};
+use almadia_host::{Bytes, HostBuilder, Placed, Placement, Policy, Replicated, Served};
 use almadia_host_bench::{COMMAND, HOSTS, LastValue, Outcome, Tenant};
 use pollster::block_on;
 
@@ -32,8 +32,7 @@ fn round<G: 'static>(
 }
 
 /// Runs groups on all hosts. The writers of each group are on its leader.
-pub(crate) fn serve_plain(directory: &str, address: &str, cluster: &[String]) -> Outcome {
-    let builder = Host::builder(directory).listen(address).cluster(cluster);
+pub(crate) fn serve_plain(builder: HostBuilder) -> Outcome {
     let mut groups = vec![builder.open(LastValue::default())?];
     let me = cluster.iter().position(|it| it == address);
     let me = me.ok_or("the address is not listed")?;
@@ -74,8 +73,7 @@ fn create(placement: &Placement, count: usize) -> Outcome<Rc<[Placed<Served<Tena
 }
 
 /// Runs placed services. All writers are on the first host, which routes their writes.
-pub(crate) fn serve_placed(directory: &str, address: &str, cluster: &[String]) -> Outcome {
-    let builder = Host::builder(directory).listen(address).cluster(cluster);
+pub(crate) fn serve_placed(builder: HostBuilder) -> Outcome {
     let builder = builder.min_free_bytes(0);
     let builder = builder.kind("tenant", |_| Served::new(Tenant::default()));
     let host = builder.open(LastValue::default())?;

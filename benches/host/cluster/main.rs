@@ -74,19 +74,22 @@ fn main() -> Result<(), Box<dyn Error>> {
     let arguments = std::env::args().skip(1).filter(|it| it != "--bench");
     let arguments: Vec<String> = arguments.collect();
     if let [first, directory, address, cluster @ ..] = &*arguments {
+        let builder = almadia_host::Host::builder(directory)
+            .listen(address)
+            .cluster(cluster);
         match &**first {
             "polling host" => return service::serve(directory, address, cluster, true),
             "host" => return service::serve(directory, address, cluster, false),
-            "cost-placed" => return cost_host::serve_placed(directory, address, cluster),
-            "cost-plain" => return cost_host::serve_plain(directory, address, cluster),
+            "cost-placed" => return cost_host::serve_placed(builder),
+            "cost-plain" => return cost_host::serve_plain(builder),
             "floor-host" => return floor_host::serve(directory, address, cluster),
-            "large-state" => return state::serve(directory, address, cluster),
-            "many-groups" => return many::serve(directory, address, cluster),
+            "large-state" => return state::serve(builder, address),
+            "many-groups" => return many::serve(builder),
             "overloaded" => return overload::serve(directory, address, cluster),
             "placed" => return placed_host::serve(directory, address, cluster),
             "server" => return server_process::serve(directory, address, cluster),
-            "tenant-host" => return tenant_host::serve(directory, address, cluster),
-            "typed" => return typed::serve(directory, address, cluster),
+            "tenant-host" => return tenant_host::serve(builder),
+            "typed" => return typed::serve(builder, directory),
             _ => {}
         }
     }

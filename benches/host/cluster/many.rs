@@ -7,7 +7,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use almadia_host::{Command, Host, StateMachine};
+use almadia_host::{Command, HostBuilder, StateMachine};
 
 use crate::median;
 use crate::processes::{HOSTS, Hosts};
@@ -87,12 +87,7 @@ impl StateMachine for Counter {
 
 /// Answers each line of the input with one line. `open N` opens N groups, `write` writes to each,
 /// and `read N` checks that each has N writes.
-pub(crate) fn serve(
-    directory: &str,
-    address: &str,
-    cluster: &[String],
-) -> Result<(), Box<dyn Error>> {
-    let builder = Host::builder(directory).listen(address).cluster(cluster);
+pub(crate) fn serve(builder: HostBuilder) -> Result<(), Box<dyn Error>> {
     let mut groups = vec![builder.open(Counter::default())?];
     for line in io::stdin().lines() {
         match line?.split_once(' ') {

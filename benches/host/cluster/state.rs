@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use almadia_host::{Context, Host, Placeable, Placed, Policy, Served, Service};
+use almadia_host::{Context, HostBuilder, Placeable, Placed, Policy, Served, Service};
 use pollster::block_on;
 use serde::{Deserialize, Serialize};
 
@@ -68,12 +68,7 @@ fn notes(first: u64, count: u64, bytes: usize) -> Notes {
 /// Answers each line of the input with one line. `fill N` creates the service with N notes, and
 /// lets this host lead it. `write SECONDS` returns the writes per second, the longest write and the
 /// longest clone.
-pub(crate) fn serve(
-    directory: &str,
-    address: &str,
-    cluster: &[String],
-) -> Result<(), Box<dyn Error>> {
-    let builder = Host::builder(directory).listen(address).cluster(cluster);
+pub(crate) fn serve(builder: HostBuilder, address: &str) -> Result<(), Box<dyn Error>> {
     let builder = builder.min_free_bytes(0);
     let host = builder
         .kind("book", |_| Served::new(Book::default()))

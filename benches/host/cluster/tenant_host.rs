@@ -7,7 +7,9 @@ use std::rc::Rc;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
-use almadia_host::{Bytes, Context, Host, Placeable, Placed, Placement, Policy, Served, Service};
+use almadia_host::{
+    Bytes, Context, HostBuilder, Placeable, Placed, Placement, Policy, Served, Service,
+};
 use pollster::block_on;
 use serde::{Deserialize, Serialize};
 
@@ -85,12 +87,7 @@ fn wait_for_replicas(placement: &Placement, count: usize) {
 ///   leader.
 /// * `spread N` lets 256 writers choose among the first N tenants at random, on the first host.
 /// * `first N` lets N writers write to the first group, on its leader.
-pub(crate) fn serve(
-    directory: &str,
-    address: &str,
-    cluster: &[String],
-) -> Result<(), Box<dyn Error>> {
-    let builder = Host::builder(directory).listen(address).cluster(cluster);
+pub(crate) fn serve(builder: HostBuilder) -> Result<(), Box<dyn Error>> {
     let builder = builder.min_free_bytes(0);
     let builder = builder.kind("tenant", |_| Served::new(Tenant::default()));
     let host = builder.serve(Tenant::default())?;

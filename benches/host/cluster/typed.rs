@@ -11,7 +11,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use almadia_host::{
-    Bytes, Command, Context, Divergence, Host, Machine, Replicated, Service, StateMachine,
+    Bytes, Command, Context, Divergence, HostBuilder, Machine, Replicated, Service, StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
@@ -67,12 +67,7 @@ impl StateMachine for Values {
     }
 }
 
-pub(crate) fn serve(
-    directory: &str,
-    address: &str,
-    cluster: &[String],
-) -> Result<(), Box<dyn Error>> {
-    let builder = Host::builder(directory).listen(address).cluster(cluster);
+pub(crate) fn serve(builder: HostBuilder, directory: &str) -> Result<(), Box<dyn Error>> {
     let is = |kind: &str| {
         Path::new(directory)
             .parent()

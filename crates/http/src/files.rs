@@ -6,9 +6,9 @@ use std::{borrow::Cow, fs::File, io::Read};
 
 use almadia_host::pem;
 pub(crate) use almadia_host::pem::is_key;
-use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::RootCertStore;
 #[cfg(feature = "server")]
-use tokio_rustls::rustls::pki_types::PrivateKeyDer;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::error::Error;
 
@@ -22,6 +22,7 @@ pub(crate) fn text_of(bytes: &[u8]) -> Option<Cow<'_, str>> {
     (!is_malformed && !text.contains('\0')).then_some(text)
 }
 
+#[cfg(any(feature = "server", feature = "cli"))]
 pub(crate) fn failure(path: &Path, reason: impl std::fmt::Display) -> Error {
     let path = match path.to_string_lossy() {
         text if is_key(&text) => "(a key in place of the path of its file)".into(),
@@ -87,7 +88,12 @@ pub(crate) fn is_token(text: &str) -> bool {
     text.len() >= 16 && text.bytes().all(|it| it.is_ascii_graphic())
 }
 
+pub(crate) fn read_authorities(path: &Path) -> Result<RootCertStore, Error> {
+    pem::read_authorities(path).map_err(Error::invalid)
+}
+
 /// Returns at least one certificate.
+#[cfg(feature = "server")]
 pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     pem::read_certificates(path).map_err(Error::invalid)
 }

@@ -44,16 +44,11 @@ pub use self::json::json_mistake;
 #[cfg(feature = "metrics")]
 pub use self::metrics::Metrics;
 #[cfg(feature = "server")]
-#[doc(hidden)]
-pub use self::server::raise_file_limit;
-#[cfg(feature = "server")]
 pub use self::server::{Access, Api, Attempt, Limits, Operation, ServerConfig, Settings};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use self::server::{page_with_map, raise_file_limit};
 #[cfg(feature = "server")]
 pub use self::shared_port::share_port;
 #[doc(hidden)]
 pub use self::stderr::LogWriter;
-
-/// The script that draws the groups on their hosts, for the page of the example database. This is
-/// not part of the API.
-#[doc(hidden)]
-pub const MAP_SCRIPT: &str = include_str!("map.js");

@@ -74,6 +74,7 @@ pub use self::config::{Limits, ServerConfig};
 use self::credentials::Credentials;
 use self::gate::{Gate, Protocol};
 use self::listener::Listener;
+pub use self::monitoring::page_with_map;
 use self::openapi::Schemas;
 pub use self::resources::raise_file_limit;
 use self::routes::Guard;
@@ -98,7 +99,7 @@ pub struct Api<M> {
     admin: Option<Guard>,
     authorize: Option<Authorize>,
     own: Vec<(Router, Role)>,
-    own_protocol: Option<Arc<Protocol>>,
+    own_protocol: Option<Protocol>,
     listener: Option<std::net::TcpListener>,
     wrappers: Vec<Wrapper>,
     schemas: Schemas,
@@ -273,16 +274,16 @@ impl<M: Machine> Api<M> {
     /// When the server refuses a request, for example at a limit, `describe` can return the response
     /// in the format of your protocol.
     ///
-    /// Without files for tokens, a web page must name the server by an IP address, as `localhost`, as
-    /// in [`listen`](ServerConfig::listen), or as in its certificate. Without TLS, a GET of a page
-    /// looks like that of any program. So return no secrets to a GET that needs no credentials.
+    /// Without files for tokens, a browser must name the server by an IP address, as `localhost`, as
+    /// in [`listen`](ServerConfig::listen), or as in its certificate. Other programs may use any name.
+    /// With [`router`](Self::router), its [`Access`] decides, as for all routes.
     pub fn own_protocol<F: Future<Output = Response> + Send + 'static>(
         mut self,
         answer: impl Fn(Parts, Bytes) -> F + Send + Sync + 'static,
         describe: fn(&Error) -> Option<Response>,
     ) -> Self {
         let answer = Box::new(move |head, body| answer(head, body).boxed());
-        self.own_protocol = Some(Arc::new(Protocol { answer, describe }));
+        self.own_protocol = Some(Protocol { answer, describe });
         self
     }
 
@@ -324,7 +325,7 @@ impl<M: Machine> Api<M> {
 
     /// Returns the routes for your own server. That server has to provide TLS, and to limit its
     /// connections.
-    pub fn router(self, access: Access, limits: Limits) -> Router {
+    pub fn router(mut self, access: Access, limits: Limits) -> Router {
         let limits = Limits {
             watches: limits.watches,
             ..Process::own().fit(limits)
@@ -334,15 +335,15 @@ impl<M: Machine> Api<M> {
             None => access,
         };
         let access = (access, self.authorize.clone());
-        let gate = Gate::new(access, limits, Duration::ZERO, self.own_protocol.clone());
+        let gate = Gate::new(access, limits, Duration::ZERO, self.own_protocol.take());
         self.assemble(&gate, |it| it)
     }
 
     /// `complete` sees the router before the layers of the user.
     fn assemble(self, gate: &Arc<Gate>, complete: fn(Router) -> Router) -> Router {
         refusal::register_counter();
-        if let Some(protocol) = self.own_protocol {
-            return own::router_of(protocol, Arc::clone(gate));
+        if gate.own_protocol.is_some() {
+            return own::router_of(Arc::clone(gate));
         }
         let (host, services) = (self.host.admin(), Arc::new(self.services));
         let mut all = calls::routes(&host, gate, Arc::clone(&services), &self.schemas);
@@ -418,7 +419,7 @@ impl<M: Machine> Api<M> {
             (access, self.authorize.clone()),
             config.stop_delay.unwrap_or(usual_delay),
         );
-        let gate = Gate::new(access, limits, delay, self.own_protocol.clone());
+        let gate = Gate::new(access, limits, delay, self.own_protocol.take());
         let router = self.assemble(&gate, |it| it.fallback(router::unknown));
         let Limits {
             connections,

@@ -254,6 +254,18 @@ async fn an_own_protocol_has_any_path_and_time_but_refuses_other_sites() {
     assert_eq!((answer.status, &*answer.body), (200, "own"));
     let page = single.send("GET /ready", &["host: a", "origin: http://a"], "");
     assert_eq!(page.await.status, 403);
+    let without_tls = single.send("GET /ready", &["host: a", "accept-language: "], "");
+    assert_eq!(without_tls.await.status, 403);
+    let node = ["host: a", "accept-language: *", "sec-fetch-mode: cors"];
+    assert_eq!(single.send("GET /ready", &node, "").await.status, 200);
+
+    let router = extend(single.api()).router(almadia_http::Access::local(), Default::default());
+    for (host, status) in [("localhost", 200), ("a", 403)] {
+        let request = axum::http::Request::get("/any").header("host", host);
+        let request = request.body(axum::body::Body::empty()).unwrap();
+        let response = tower_service::Service::call(&mut router.clone(), request).await;
+        assert_eq!(response.unwrap().status(), status);
+    }
 }
 
 #[tokio::test]

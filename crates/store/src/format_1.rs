@@ -95,13 +95,11 @@ fn convert(inputs: &[Input], work: &Path) -> Result<NamedTempFile, Failure> {
     }
     let (mut file, mut checksum) = (NamedTempFile::new_in(work)?, crc32fast::Hasher::new());
     let mut regions = BTreeMap::new();
-    loop {
-        // A split in a log adds a replica.
-        let mut known = nodes.iter().flat_map(|it| it.replicas.keys().copied());
-        let Some(id) = known.find(|it| !regions.contains_key(it)) else {
-            break;
-        };
-        let replica = elect(id, &mut nodes)?;
+    let mut open = BTreeSet::from_iter(nodes.iter().flat_map(|it| it.replicas.keys().copied()));
+    while let Some(id) = open.pop_first() {
+        eprintln!("converting region {id}; {} more are known", open.len());
+        let (replica, parts) = elect(id, &mut nodes)?;
+        open.extend(parts.into_iter().filter(|it| !regions.contains_key(it)));
         let region = replica
             .state
             .region(id)?
@@ -125,8 +123,9 @@ fn convert(inputs: &[Input], work: &Path) -> Result<NamedTempFile, Failure> {
     Ok(file)
 }
 
-/// Applies the most up-to-date log of a region, and returns its replica.
-fn elect(id: RegionId, nodes: &mut [Node]) -> Result<Replica, Failure> {
+/// Applies the most up-to-date log of a region, and returns its replica. Also returns the regions
+/// that the splits in this log have created.
+fn elect(id: RegionId, nodes: &mut [Node]) -> Result<(Replica, Vec<RegionId>), Failure> {
     let (mut best, mut committed, mut present) = (None, Default::default(), BTreeSet::new());
     for (at, node) in nodes.iter().enumerate() {
         best = best.max(node.last_entry(id)?.map(|it| (it, at)));
@@ -139,11 +138,13 @@ fn elect(id: RegionId, nodes: &mut [Node]) -> Result<Replica, Failure> {
     // The members after the last change that is certainly committed. Each quorum that can have
     // committed a further entry overlaps with a quorum of these.
     let mut electors = replica.applied.conf_state().clone();
+    let mut parts = Vec::new();
     for before in replica.applied.index().0..last.index.0 {
         let entry = node.entry(id, before + 1)?;
         // A leader proposes a change only after the previous one is committed.
         let earlier = matches!(entry.payload, Payload::Change(_)).then(|| replica.applied.clone());
         if let Some(part) = replica.apply(&entry)? {
+            parts.push(part.id);
             node.replicas.entry(part.id).or_insert(part);
         }
         if let Some(earlier) = earlier {
@@ -159,7 +160,7 @@ fn elect(id: RegionId, nodes: &mut [Node]) -> Result<Replica, Failure> {
     }
     check_majority(id, &electors, &present)?;
     eprintln!("region {id} has the data of node {}", node.id);
-    Ok(replica)
+    Ok((replica, parts))
 }
 
 fn check_majority(

@@ -4,12 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use almadia_host::pem;
+use almadia_host::pem::{self, read_authorities};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier, crypto};
+use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, WantsVerifier, crypto};
 
 use crate::Failure;
 
@@ -35,15 +35,6 @@ impl Files {
         let (clients, nodes) = (read_authorities(client_ca)?, read_authorities(&self.ca)?);
         Ok(clients.roots.iter().any(|it| nodes.roots.contains(it)))
     }
-}
-
-fn read_authorities(path: &Path) -> Result<RootCertStore, Failure> {
-    let mut roots = RootCertStore::empty();
-    for certificate in pem::read_certificates(path)? {
-        let added = roots.add(certificate);
-        added.map_err(|error| format!("{}: {error}", path.display()))?;
-    }
-    Ok(roots)
 }
 
 pub(crate) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {

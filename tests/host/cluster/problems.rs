@@ -213,3 +213,45 @@ fn the_database_of_another_cluster_or_group_is_refused() {
     let host = open("ours", &ours).unwrap();
     assert!(is_refused(host.group_blocking(2, OnDisk(ours)).err()));
 }
+
+/// A state in memory that panics when it is saved, or else when it is restored.
+struct Fragile {
+    can_save: bool,
+}
+
+impl almadia_host::StateMachine for Fragile {
+    type Output = ();
+
+    fn apply(&mut self, _: &Command<'_>) {}
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        assert!(self.can_save, "out of order");
+        Ok(Box::new(io::empty()))
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        panic!("out of order")
+    }
+}
+
+#[test]
+fn a_panic_at_the_beginning_of_a_cluster_is_an_error() {
+    let root = TempDir::new().unwrap();
+    let host = |name: &str| almadia_host::Host::builder(root.path().join(name)).name("a");
+    let backup = root.path().join("backup");
+    let original = host("original").open(Fragile { can_save: true }).unwrap();
+    original.write_blocking("x").unwrap();
+    original.backup(&backup).unwrap();
+    let members = [almadia_host::FirstMember {
+        replica: 1,
+        name: "a".to_owned(),
+        address: String::new(),
+    }];
+    for result in [
+        host("restored").restore(&backup, Fragile { can_save: true }),
+        host("founded").found(7, 1, &members, Fragile { can_save: false }),
+    ] {
+        let error = result.err().unwrap().to_string();
+        assert!(error.contains("out of order"), "{error}");
+    }
+}

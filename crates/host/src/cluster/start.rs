@@ -50,10 +50,14 @@ pub(crate) fn restore<M: Machine>(
     let mut directory = HostDirectory::open(files, settings)?;
     let plan = plan_new_cluster(settings, &mut directory, network)?;
     let mut replica = first_replica(machine, plan.cluster, &[]);
-    while_opening(|| replica.restore_backup(backup()?).map_err(OpenError::State))?;
-    // The members and the groups in the backup belong to the old cluster.
-    replica.forget_cluster();
-    begin_cluster(&mut directory, &mut replica, plan)?;
+    while_opening(|| {
+        replica
+            .restore_backup(backup()?)
+            .map_err(OpenError::State)?;
+        // The members and the groups in the backup belong to the old cluster.
+        replica.forget_cluster();
+        begin_cluster(&mut directory, &mut replica, plan)
+    })?;
     Ok((directory, replica.into_machine()))
 }
 
@@ -112,9 +116,11 @@ pub(crate) fn found<M: Machine>(
     let log = directory.log.group(FIRST_GROUP);
     // The batch makes the empty log begin directly after the state that the machine already
     // contains.
-    let batch = begin_with_state(&mut replica, &log, &directory.snapshots);
+    let batch = while_opening(|| {
+        begin_with_state(&mut replica, &log, &directory.snapshots).map_err(OpenError::State)
+    })?;
     directory.metadata.identity.replica = me;
-    join(&mut directory, plan, batch.map_err(OpenError::State)?)?;
+    join(&mut directory, plan, batch)?;
     Ok((directory, replica.into_machine()))
 }
 

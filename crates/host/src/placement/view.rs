@@ -331,13 +331,14 @@ pub(crate) struct ReplicaSummary {
     pub(crate) group: GroupId,
     pub(crate) replica: ReplicaId,
     pub(crate) term: u64,
+    /// Part of the wire format, although nothing reads it.
     pub(crate) has_leader: bool,
     /// The voters, and the former voters during a joint change.
     pub(crate) voters: [Vec<ReplicaId>; 2],
     /// How much of the data each learner has, in percent.
     pub(crate) learners: Vec<(ReplicaId, u8)>,
     pub(crate) size_bytes: Option<u64>,
-    /// Only a recovery asks for this.
+    /// Part of the wire format, and always `None`.
     #[serde(rename = "reach")]
     pub(crate) extent: Option<LogExtent>,
 }

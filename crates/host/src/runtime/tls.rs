@@ -23,9 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{
-    self, ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion,
-};
+use tokio_rustls::rustls::{self, ClientConfig, ServerConfig, SupportedProtocolVersion};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use self::own::OwnCertificate;
@@ -109,13 +107,10 @@ impl Loaded {
     ) -> Result<Self, TlsError> {
         let config_error = |error| files.explain(error);
         let provider: Arc<CryptoProvider> = Arc::new(ring::default_provider());
-        let mut authorities = RootCertStore::empty();
         let trusted =
             pem::certificates(&content[0]).map_err(|it| error_in(&files.authority, it))?;
-        for certificate in &trusted {
-            let added = authorities.add(certificate.clone());
-            added.map_err(|error| error_in(&files.authority, error))?;
-        }
+        let authorities =
+            pem::authorities(&trusted).map_err(|it| error_in(&files.authority, it))?;
         let authorities = Arc::new(authorities);
         let chain =
             pem::certificates(&content[1]).map_err(|it| error_in(&files.certificate, it))?;

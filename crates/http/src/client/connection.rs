@@ -21,7 +21,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
 
 use crate::error::{Error, ErrorKind};
-use crate::files::{failure, read_certificates};
+use crate::files::read_authorities;
 
 /// No host sends a larger result or event.
 pub(super) const MAX_RESULT_BYTES: usize = 256 << 20;
@@ -113,21 +113,16 @@ fn tls(authority: Option<&Path>, is_used: bool) -> Result<ClientConfig, Error> {
     let builder = builder
         .with_safe_default_protocol_versions()
         .map_err(Error::invalid)?;
-    let mut roots = RootCertStore::empty();
-    match authority {
-        Some(path) => {
-            for certificate in read_certificates(path)? {
-                roots.add(certificate).map_err(|it| failure(path, it))?;
-            }
-        }
+    let roots = match authority {
+        Some(path) => read_authorities(path)?,
         None if is_used => {
             return Ok(builder
                 .with_native_roots()
                 .map_err(Error::invalid)?
                 .with_no_client_auth());
         }
-        None => {}
-    }
+        None => RootCertStore::empty(),
+    };
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 

@@ -4,16 +4,18 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
+use axum::http::header::{ACCEPT_LANGUAGE, AUTHORIZATION, HOST, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, Method};
+use axum::http::{HeaderMap, HeaderName, Method};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use subtle::ConstantTimeEq;
 
 use super::own_token;
 use crate::error::{Error, ErrorKind};
 use crate::files::{TOKEN_RULE, is_token};
+
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The users for which a route is meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -213,10 +215,7 @@ impl Access {
         // A site can let its own name point to this machine.
         if let Some(is_own) = &self.names {
             let is_known = |host: &str| host.parse::<IpAddr>().is_ok() || is_own(host);
-            let is_browser = [ORIGIN.as_str(), "sec-fetch-site"]
-                .iter()
-                .any(|it| request.headers.contains_key(*it));
-            if is_browser && !has_host(request, is_known) {
+            if is_from_browser(&request.headers) && !has_host(request, is_known) {
                 return forbidden(
                     "open this page with the IP address of the server, or with a name in its certificate",
                 );
@@ -323,13 +322,22 @@ fn has_host(request: &Parts, fits: impl Fn(&str) -> bool) -> bool {
     })
 }
 
+/// Without TLS, a GET of a page has neither an origin nor the headers `Sec-Fetch-*`. But a browser
+/// always names its languages, and a page cannot remove that header. The `fetch` of Node.js also
+/// names them, but adds `Sec-Fetch-Mode`, which a page cannot set.
+fn is_from_browser(headers: &HeaderMap) -> bool {
+    headers.contains_key(ORIGIN)
+        || headers.contains_key(FETCH_SITE)
+        || headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode")
+}
+
 /// A link on another site can still lead to the page, or to an open route.
 fn is_from_other_site(request: &Parts, role: Role) -> bool {
-    let header = |name| request.headers.get(name).map(|it| it.as_bytes());
+    let header = |name: HeaderName| request.headers.get(name).map(|it| it.as_bytes());
     let opens_page = request.method == Method::GET
         && (request.uri.path() == "/" || role == Role::Open)
-        && header("sec-fetch-dest") == Some(b"document");
-    match (header("sec-fetch-site"), header(ORIGIN.as_str())) {
+        && header(HeaderName::from_static("sec-fetch-dest")) == Some(b"document");
+    match (header(FETCH_SITE), header(ORIGIN)) {
         (Some(b"same-origin" | b"none"), _) | (None, None) => false,
         (Some(_), _) => !opens_page,
         (None, Some(origin)) => {

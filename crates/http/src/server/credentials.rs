@@ -11,16 +11,18 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::client::verify_server_name;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, TrustAnchor};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use tokio_rustls::rustls::{self, crypto::ring};
+use tokio_rustls::rustls::{self, RootCertStore, crypto::ring};
 
 use super::access::{Access, Names, OPERATORS, Rule, Tokens};
 use super::config::ServerConfig;
 use super::own_token;
 use crate::error::Error;
-use crate::files::{failure, read_any_tokens, read_certificates, read_key, read_text, token_lines};
+use crate::files::{
+    failure, read_any_tokens, read_authorities, read_certificates, read_key, read_text, token_lines,
+};
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// A warning that still applies is repeated after this number of periods.
@@ -29,7 +31,7 @@ const REMINDER: u32 = 3600;
 #[derive(Clone)]
 struct Tls {
     chain: Vec<CertificateDer<'static>>,
-    client_authorities: Vec<CertificateDer<'static>>,
+    client_authorities: Vec<TrustAnchor<'static>>,
     acceptor: TlsAcceptor,
 }
 
@@ -63,14 +65,8 @@ fn still_listed(tokens: &[String], text: &str) -> Vec<String> {
 
 fn client_verifier(
     path: &Path,
-    authorities: &[CertificateDer<'static>],
+    roots: RootCertStore,
 ) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-    let mut roots = rustls::RootCertStore::empty();
-    for authority in authorities {
-        roots
-            .add(authority.clone())
-            .map_err(|it| failure(path, it))?;
-    }
     let provider = Arc::new(ring::default_provider());
     let builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
     builder.build().map_err(|it| failure(path, it))
@@ -99,8 +95,9 @@ fn read_tls(config: &ServerConfig, current: Option<Tls>) -> Result<Option<Tls>, 
     let (mut client_authorities, mut verifier) =
         (Vec::new(), WebPkiClientVerifier::no_client_auth());
     if let Some(path) = &config.tls_client_ca {
-        client_authorities = read_certificates(path)?;
-        verifier = client_verifier(path, &client_authorities)?;
+        let authorities = read_authorities(path)?;
+        client_authorities.clone_from(&authorities.roots);
+        verifier = client_verifier(path, authorities)?;
     }
     let builder = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions();

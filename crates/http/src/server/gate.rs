@@ -34,7 +34,7 @@ pub(super) struct Gate {
     pub(super) limits: Limits,
     pub(super) memory: Memory,
     pub(super) stop: Stop,
-    pub(super) own_protocol: Option<Arc<Protocol>>,
+    pub(super) own_protocol: Option<Protocol>,
 }
 
 impl Gate {
@@ -42,7 +42,7 @@ impl Gate {
         (access, authorize): (Access, Option<Authorize>),
         limits: Limits,
         stop_delay: Duration,
-        own_protocol: Option<Arc<Protocol>>,
+        own_protocol: Option<Protocol>,
     ) -> Arc<Self> {
         Arc::new(Self {
             access,

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use almadia_host::Admin;
 use axum::http::Method;
-use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
-use axum::response::IntoResponse;
+use axum::http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
+};
+use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 
 use super::access::Role;
@@ -18,7 +20,6 @@ use super::failure::with_commands;
 use super::gate::Gate;
 use super::routes::{Outcome, Route};
 use super::stopping::Phase;
-use crate::MAP_SCRIPT;
 use crate::error::{Error, ErrorKind};
 use crate::metrics::Metrics;
 
@@ -102,16 +103,22 @@ fn metrics() -> Outcome {
     Ok(([(CONTENT_TYPE, OPEN_METRICS)], text).into_response())
 }
 
-fn page() -> Outcome {
+/// Returns a page, with the script that draws the groups in place of its comment `MAP`. The example
+/// database uses this too, but it is not part of the API.
+#[must_use]
+pub fn page_with_map(html: &str) -> Response {
     let headers = [
         (CONTENT_TYPE, "text/html; charset=utf-8"),
         (CONTENT_SECURITY_POLICY, POLICY),
+        (CACHE_CONTROL, "no-cache"),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    Ok((
-        headers,
-        include_str!("page.html").replace("/* MAP */", MAP_SCRIPT),
-    )
-        .into_response())
+    let page = html.replace("/* MAP */", include_str!("map.js"));
+    (headers, page).into_response()
+}
+
+fn page() -> Outcome {
+    Ok(page_with_map(include_str!("page.html")))
 }
 
 pub(super) fn pages() -> Vec<Route> {

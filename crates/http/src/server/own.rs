@@ -81,10 +81,11 @@ pub(super) async fn answer(
     response
 }
 
-/// Returns a protocol as a router, for the own server of a user.
-pub(super) fn router_of(protocol: Arc<Protocol>, gate: Arc<Gate>) -> Router {
+/// Returns the protocol of a gate as a router, for the own server of a user.
+pub(super) fn router_of(gate: Arc<Gate>) -> Router {
     Router::new().fallback(move |request: Request| async move {
+        let protocol = gate.own_protocol.as_ref().expect("the caller has checked");
         let from = client_address(request.extensions());
-        answer((&protocol, &gate), request, from, false).await
+        answer((protocol, &gate), request, from, false).await
     })
 }

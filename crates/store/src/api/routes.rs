@@ -7,13 +7,11 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use almadia_http::axum::http::header::{
-    ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
-};
+use almadia_http::axum::http::header::{ALLOW, CONTENT_TYPE};
 use almadia_http::axum::http::request::Parts;
 use almadia_http::axum::http::{Method, StatusCode};
 use almadia_http::axum::response::{IntoResponse as _, Response};
-use almadia_http::{Api, Error, ErrorKind, ServerConfig};
+use almadia_http::{Api, Error, ErrorKind, ServerConfig, page_with_map};
 use bytes::Bytes;
 
 use super::{RpcError, answer, encode, failed, refused};
@@ -30,10 +28,6 @@ const ARRIVAL: Duration = Duration::from_secs(60);
 const IDLE: Duration = Duration::from_secs(300);
 /// The dashboard, which becomes a single file with the script of the map.
 const DASHBOARD: &str = include_str!("dashboard.html");
-/// The security policy of the dashboard: it loads nothing, calls only this node, and must not
-/// appear in a frame.
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
-                      img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// Returns the server for the clients of a node. It ends only if it cannot use its TLS files.
 pub(crate) fn serve(
@@ -73,7 +67,7 @@ async fn route(database: Arc<Database>, head: Parts, body: Bytes) -> Response {
         }
         "/rpc" => allow("POST"),
         "/" | "/health" | "/ready" | "/metrics" if !is_get => allow("GET, HEAD"),
-        "/" => dashboard(),
+        "/" => page_with_map(DASHBOARD),
         "/health" => health(&database).await,
         "/ready" => ready(&database).await,
         "/metrics" => metrics(&database),
@@ -125,15 +119,4 @@ fn metrics(node: &Database) -> Response {
         Ok(text) => ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
-}
-
-fn dashboard() -> Response {
-    let headers = [
-        (CONTENT_TYPE, "text/html; charset=utf-8"),
-        (CONTENT_SECURITY_POLICY, POLICY),
-        (CACHE_CONTROL, "no-cache"),
-        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    ];
-    let page = DASHBOARD.replace("/* MAP */", almadia_http::MAP_SCRIPT);
-    (headers, page).into_response()
 }

@@ -9,6 +9,7 @@ use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::pki_types::pem::{Error, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_cert::certificate::{CertificateInner, Raw};
@@ -30,6 +31,15 @@ const WARNING_PART: u32 = 6;
 /// If the file cannot be read, has more than 4 MiB, is damaged, or contains no certificate.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     certificates(&read(path)?).map_err(|it| TlsError::new(path, it))
+}
+
+/// Returns the CAs in a file, of which there is at least one.
+///
+/// # Errors
+///
+/// As for [`read_certificates`], and if a certificate is not valid X.509.
+pub fn read_authorities(path: &Path) -> Result<RootCertStore, TlsError> {
+    authorities(&read_certificates(path)?).map_err(|it| TlsError::new(path, it))
 }
 
 /// Returns the first private key in a file.
@@ -125,6 +135,15 @@ pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>,
         Ok(all) => Ok(all),
         Err(error) => Err(describe(&error, "certificate")),
     }
+}
+
+pub(super) fn authorities(certificates: &[CertificateDer<'_>]) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates {
+        let added = roots.add(certificate.clone());
+        added.map_err(|error| error.to_string())?;
+    }
+    Ok(roots)
 }
 
 /// Returns the first private key in the content of a PEM file.
