@@ -5,6 +5,7 @@ use std::path::Path;
 use std::{borrow::Cow, fs::File, io::Read};
 
 use almadia_host::pem;
+#[cfg(any(feature = "server", feature = "cli"))]
 pub(crate) use almadia_host::pem::is_key;
 use tokio_rustls::rustls::RootCertStore;
 #[cfg(feature = "server")]

@@ -267,12 +267,15 @@ impl<M: Machine> Api<M> {
         self
     }
 
-    /// Replaces all routes and layers by `answer`, for a program with a protocol of its own. It gets
-    /// each request with its whole body, within the limits of the server, and needs no token. It has
-    /// no time limit, and continues if its client disconnects.
+    /// Replaces all routes by `answer`, for a program with a protocol of its own. It gets each request
+    /// with its whole body, within the limits of the server. If the server has tokens, a request needs
+    /// that of a caller. `answer` has no time limit, and continues if its client disconnects.
     ///
-    /// When the server refuses a request, for example at a limit, `describe` can return the response
-    /// in the format of your protocol.
+    /// When the server refuses a request with a valid head, for example at a limit, `describe` can
+    /// return the response in the format of your protocol.
+    ///
+    /// Serving panics if you also call [`authorize`](Self::authorize) or [`wrap`](Self::wrap), whose
+    /// checks would not run. Make such checks in `answer`.
     ///
     /// Without files for tokens, a browser must name the server by an IP address, as `localhost`, as
     /// in [`listen`](ServerConfig::listen), or as in its certificate. Other programs may use any name.
@@ -343,6 +346,10 @@ impl<M: Machine> Api<M> {
     fn assemble(self, gate: &Arc<Gate>, complete: fn(Router) -> Router) -> Router {
         refusal::register_counter();
         if gate.own_protocol.is_some() {
+            assert!(
+                self.authorize.is_none() && self.wrappers.is_empty(),
+                "`own_protocol` runs neither `authorize` nor `wrap`. Make these checks in its function"
+            );
             return own::router_of(Arc::clone(gate));
         }
         let (host, services) = (self.host.admin(), Arc::new(self.services));

@@ -259,13 +259,36 @@ async fn an_own_protocol_has_any_path_and_time_but_refuses_other_sites() {
     let node = ["host: a", "accept-language: *", "sec-fetch-mode: cors"];
     assert_eq!(single.send("GET /ready", &node, "").await.status, 200);
 
-    let router = extend(single.api()).router(almadia_http::Access::local(), Default::default());
-    for (host, status) in [("localhost", 200), ("a", 403)] {
+    let post = single.send("POST /rpc", &node[..2], "");
+    assert_eq!(post.await.status, 200);
+
+    let local = almadia_http::Access::local().operators([OPERATOR]).unwrap();
+    let tokens = almadia_http::Access::tokens([CALLER], [OPERATOR]).unwrap();
+    for (access, host, token, status) in [
+        (&local, "localhost", "", 200),
+        (&local, "a", "", 403),
+        (&tokens, "a", CALLER, 200),
+        (&tokens, "a", "", 401),
+    ] {
+        let mut router = extend(single.api()).router(access.clone(), Default::default());
         let request = axum::http::Request::get("/any").header("host", host);
+        let request = request.header("authorization", format!("Bearer {token}"));
         let request = request.body(axum::body::Body::empty()).unwrap();
-        let response = tower_service::Service::call(&mut router.clone(), request).await;
+        let response = tower_service::Service::call(&mut router, request).await;
         assert_eq!(response.unwrap().status(), status);
     }
+}
+
+#[tokio::test]
+#[should_panic(expected = "runs neither `authorize` nor `wrap`")]
+async fn an_own_protocol_skips_no_layer_silently() {
+    let answer = |_, _| async { axum::response::Response::new("own".into()) };
+    let api = Single::open().await.api().wrap(|it| it);
+    let access = almadia_http::Access::tokens([CALLER], [OPERATOR]).unwrap();
+    drop(
+        api.own_protocol(answer, |_| None)
+            .router(access, Default::default()),
+    );
 }
 
 #[tokio::test]

@@ -199,6 +199,10 @@ impl Access {
         Ok(true)
     }
 
+    pub(super) fn needs_tokens(&self) -> bool {
+        self.rule == Rule::Tokens
+    }
+
     pub(super) fn is_caller(&self, token: Option<&str>) -> bool {
         self.rule != Rule::Tokens || contains(&self.current_tokens(), &[CALLERS], token)
     }
@@ -215,7 +219,7 @@ impl Access {
         // A site can let its own name point to this machine.
         if let Some(is_own) = &self.names {
             let is_known = |host: &str| host.parse::<IpAddr>().is_ok() || is_own(host);
-            if is_from_browser(&request.headers) && !has_host(request, is_known) {
+            if is_from_browser(request) && !has_host(request, is_known) {
                 return forbidden(
                     "open this page with the IP address of the server, or with a name in its certificate",
                 );
@@ -325,10 +329,16 @@ fn has_host(request: &Parts, fits: impl Fn(&str) -> bool) -> bool {
 /// Without TLS, a GET of a page has neither an origin nor the headers `Sec-Fetch-*`. But a browser
 /// always names its languages, and a page cannot remove that header. The `fetch` of Node.js also
 /// names them, but adds `Sec-Fetch-Mode`, which a page cannot set.
-fn is_from_browser(headers: &HeaderMap) -> bool {
+fn is_from_browser(request: &Parts) -> bool {
+    let (headers, is_get) = (
+        &request.headers,
+        matches!(request.method, Method::GET | Method::HEAD),
+    );
     headers.contains_key(ORIGIN)
         || headers.contains_key(FETCH_SITE)
-        || headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode")
+        || is_get
+            && headers.contains_key(ACCEPT_LANGUAGE)
+            && !headers.contains_key("sec-fetch-mode")
 }
 
 /// A link on another site can still lead to the page, or to an open route.

@@ -37,10 +37,13 @@ pub(super) async fn receive(
     let mut share = reserve(announced).await?;
     let mut reserved = announced.max(SMALL_BYTES);
     let arrival = async {
-        let mut bytes = Vec::with_capacity(announced);
+        let mut bytes = Vec::new();
         while let Some(frame) = body.frame().await {
             let broken = |it| Error::invalid(format!("the body cannot be read: {it}"));
             let chunk = frame.map_err(broken)?.into_data().unwrap_or_default();
+            if chunk.len() == announced && bytes.is_empty() && body.is_end_stream() {
+                return Ok(chunk);
+            }
             // A body in chunks announces no size.
             let size = within_limit((bytes.len() + chunk.len()) as u64)?;
             if size > reserved {
@@ -48,13 +51,14 @@ pub(super) async fn receive(
                 drop(share.take());
                 share = reserve(reserved).await?;
             }
+            bytes.reserve(announced.saturating_sub(bytes.len()));
             bytes.extend_from_slice(&chunk);
         }
-        Ok::<_, Error>(bytes)
+        Ok::<_, Error>(Bytes::from(bytes))
     };
     let late = |_| Error::new(ErrorKind::TooSlow, "the body has not arrived in time");
     let bytes = timeout(limits.timeout, arrival).await.map_err(late)??;
-    Ok((bytes.into(), share))
+    Ok((bytes, share))
 }
 
 /// Receives the body of a route that takes none. A field such as `dry_run` must not be ignored.

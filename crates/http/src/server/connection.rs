@@ -162,6 +162,10 @@ impl Shared {
                 }
                 evicted.set(seat.eviction.notified());
             }
+            // Most polls end here, without a look at the clock.
+            if seat.is_working() {
+                return Poll::Pending;
+            }
             loop {
                 let (is_full, now) = (|| self.room.available_permits() == 0, Instant::now());
                 match seat.deadline(limits, is_full, now) {

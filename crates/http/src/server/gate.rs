@@ -78,6 +78,14 @@ impl Gate {
         }
     }
 
+    /// Without tokens, a link on another site may lead to each page of an own protocol.
+    pub(super) fn role_of_protocol(&self) -> Role {
+        match self.access.needs_tokens() {
+            true => Role::Caller,
+            false => Role::Open,
+        }
+    }
+
     pub(super) const fn has_tenants(&self) -> bool {
         self.authorize.is_some()
     }

@@ -64,7 +64,7 @@ pub(super) async fn answer(
 ) -> Response {
     let (head, body) = request.into_parts();
     let outcome = caught(async {
-        let _call = gate.enter(Role::Open, &head)?;
+        let _call = gate.enter(gate.role_of_protocol(), &head)?;
         if is_spare {
             return Err(Refusal::Connections.error());
         }

@@ -96,6 +96,12 @@ impl Seat {
         state.is_early || state.stage != Stage::Idle
     }
 
+    /// Returns whether a route has the request, so that no deadline applies.
+    pub(super) fn is_working(&self) -> bool {
+        let state = self.state.lock();
+        state.stage == Stage::Busy && state.blocked_since.is_none()
+    }
+
     pub(super) fn end_response(&self, now: Instant) {
         let mut state = self.state.lock();
         (state.stage, state.since) = (Stage::Idle, now);
