@@ -188,6 +188,21 @@ fn an_incomplete_copy_does_not_count() {
     }
 }
 
+#[tokio::test]
+async fn a_log_that_ends_within_a_record_does_not_count() {
+    let old = Old::new("1-stages", "lagging");
+    let log = old.folder.join("1/log/0000000000000001.raftlog");
+    let bytes = fs::read(&log).unwrap();
+    let last = bytes.iter().rposition(|&it| it != 0).unwrap();
+    fs::write(&log, &bytes[..last]).unwrap();
+    let error = old.convert("13").unwrap_err();
+    assert!(
+        error.contains("ends within a record") && error.contains("no majority"),
+        "{error}"
+    );
+    old.check("123").await;
+}
+
 #[test]
 fn other_files_in_the_folder_for_the_copies_stay() {
     let mut old = Old::new("1-stages", "lagging");

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use almadia::{Entry, HardState, LogId, LogIndex, Snapshot};
@@ -78,11 +78,32 @@ impl Input {
     }
 }
 
+/// Returns whether opening the `copy` of a log has cut off more than the zeros of unused space.
+fn has_dropped_bytes(original: &Path, copy: &Path) -> io::Result<bool> {
+    for file in fs::read_dir(original)? {
+        let file = file?;
+        // The log removes the files that it no longer needs.
+        let Ok(kept) = fs::metadata(copy.join(file.file_name())) else {
+            continue;
+        };
+        let mut rest = BufReader::new(File::open(file.path())?);
+        rest.seek(SeekFrom::Start(kept.len()))?;
+        for byte in rest.bytes() {
+            if byte? != 0 {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
 pub(super) struct Node {
     pub(super) id: u64,
     log: Engine,
     pub(super) replicas: BTreeMap<RegionId, Replica>,
     was_empty: bool,
+    /// Whether the log ends within a record. A crash does that, but so does an incomplete copy.
+    is_torn: bool,
 }
 
 impl Node {
@@ -98,13 +119,21 @@ impl Node {
             id: input.identity.node,
             log: Engine::open(Config {
                 dir: copy.join("log").to_string_lossy().into_owned(),
-                // A write that a crash has torn was never acknowledged.
                 recovery_mode: RecoveryMode::TolerateTailCorruption,
                 ..Config::default()
             })?,
             replicas: BTreeMap::new(),
             was_empty: true,
+            is_torn: false,
         };
+        node.is_torn = has_dropped_bytes(&input.path.join("log"), &copy.join("log"))?;
+        if node.is_torn {
+            eprintln!(
+                "the log of node {} ends within a record, so this node counts for no majority; copy its directory again, or after a \
+                 loss of power, start and stop it once with its old program",
+                node.id
+            );
+        }
         let state = State::open(&copy.join("state.redb"))?;
         for (id, stored) in state.old_regions()? {
             let replica = Replica::open(&state, postcard::from_bytes(&stored)?)?;
@@ -160,7 +189,8 @@ impl Node {
     /// Returns whether the node has all entries of the region that it has ever acknowledged. A
     /// node without any region may have lost its directory.
     pub(super) fn remembers(&self, id: RegionId) -> bool {
-        self.replicas.contains_key(&id) || !(self.was_empty || self.is_removed(id))
+        !self.is_torn
+            && (self.replicas.contains_key(&id) || !(self.was_empty || self.is_removed(id)))
     }
 
     /// Returns the last entry that the node has stored or applied, if it has a replica.
