@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::depth::shape;
-use super::format::decode;
+use super::format::{decode, decode_checked};
 use super::reading::{DecodedValue, describe};
 use super::structure::{Difference, DifferenceKind};
 use super::value::Value;
@@ -118,11 +118,12 @@ pub(super) fn mismatch<T: Serialize + DeserializeOwned + PartialEq>(
 
 /// Returns how a value has changed in its encoding, as an error. Accepts bytes that cannot be
 /// decoded, which their reader will report, and a value that differs from itself, as with a NaN.
+/// The encoding must have checked the depth of the value.
 pub(crate) fn check_encoding<T: Serialize + DeserializeOwned + PartialEq>(
     value: &T,
     bytes: &[u8],
 ) -> Result<(), String> {
-    if !decode::<T>(bytes).is_ok_and(|decoded| decoded != *value) {
+    if !decode_checked::<T>(bytes).is_ok_and(|decoded| decoded != *value) {
         return Ok(());
     }
     let steps = StepCounter::default();

@@ -120,6 +120,11 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     if is_too_deep(bytes) {
         return Err(format!("it has more than {MAX_DEPTH} levels"));
     }
+    decode_checked(bytes)
+}
+
+/// Like [`decode`], for the encoding of a value whose depth this process has just checked.
+pub(super) fn decode_checked<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
     deserializer.set_max_depth(MAX_LEVELS);
     T::deserialize(&mut deserializer).map_err(|error| error.to_string().chars().take(200).collect())
