@@ -65,6 +65,9 @@ impl Applied {
     /// Joins a position and a membership that your program has stored separately, and checks them
     /// against the membership changes in `log`. This can read the whole log.
     ///
+    /// The check cannot notice a missing change that is compacted. If the log lacks the first
+    /// members, it also accepts a membership that is too new, if the next change is possible in it.
+    ///
     /// # Errors
     ///
     /// Returns [`StartError::MembersDiffer`] if the log shows that `conf_state` is not the

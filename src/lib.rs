@@ -150,10 +150,10 @@ extern crate alloc;
 #[doc = include_str!("../README.md")]
 struct Readme;
 
-/// Compiles the example of the page about witnesses.
+/// Compiles the example of the page about members.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/witness.md")]
-struct WitnessPage;
+#[doc = include_str!("../docs/members.md")]
+struct MembersPage;
 
 /// Compiles the example of the page about settings.
 #[cfg(doctest)]

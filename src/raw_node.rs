@@ -309,8 +309,11 @@ impl<S: Storage> RawNode<S> {
     /// First, durably replace the state with an empty one and [`Applied::empty`](crate::Applied).
     /// After a crash, the node then begins with the snapshot and the entries of its own log. If the
     /// log is compacted and keeps no snapshot, call this method again directly after the start.
+    /// The node then does not know its members, and does not campaign.
+    ///
     /// Report the entries and the snapshot that you have already received as applied, also if you
-    /// skip them. That snapshot does not count as the replacement.
+    /// skip them. That snapshot does not count as the replacement. Neither does one that ends with
+    /// an entry that you have received but not reported.
     ///
     /// The node sends the request as soon as its log contains an entry from the leader's term. It
     /// repeats the request until it has received a snapshot that covers its whole log. Until then,
@@ -466,7 +469,8 @@ impl<S: Storage> RawNode<S> {
     ///
     /// Call this only after the fsync, if the `Ready` needs one. The node counts on these writes in
     /// elections and commits. A `Ready` without a write is no exception: its number also reports
-    /// the earlier writes.
+    /// the earlier writes. Pass only numbers of this node and of this start, because the node
+    /// cannot recognize others.
     ///
     /// # Errors
     ///

@@ -272,25 +272,32 @@ macro_rules! forward_storage {
 forward_storage!(Box<T>, Arc<T>, &T);
 
 /// The reason why a [`Storage`] did not return the requested data.
+///
+/// Any such error of your [`Duties`](crate::Duties) stops the node, even
+/// `TemporarilyUnavailable`. An error of [`RawNode::term`](crate::RawNode::term) does not.
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum StorageError {
-    /// The position was removed by compaction.
+    /// Return this if the position was removed by compaction. A leader then sends a snapshot to the
+    /// peer that needs it.
     #[error("the position asked for has been compacted")]
     Compacted,
-    /// The position is beyond the end of the log.
+    /// Return this if the position is beyond the end of the log. The node stops, because it
+    /// requests only entries that the log must contain.
     #[error("the position asked for is beyond the end of the log")]
     Unavailable,
-    /// The data is not available yet. The node asks again later.
+    /// Return this if the data must be fetched first. The node asks again later.
     #[error("temporarily unavailable")]
     TemporarilyUnavailable,
     /// The returned data violates the contract of [`Storage`]. The node detects this, and stops.
+    /// Correct the storage. `almadia-harness` has tests that find such faults.
     #[error("the Storage broke its contract: {0}")]
     Contract(&'static str),
-    /// The disk or another part of the embedder's program has failed.
+    /// Return this if the disk or another part of your program has failed. The node stops.
     #[error("the Storage failed: {0}")]
     Other(Arc<dyn StdError + Send + Sync>),
-    /// The run loop has left out a step, or has made a wrong one. The text names it.
+    /// The run loop has left out a step, or has made a wrong one. The text names it. Correct the
+    /// loop, and start the node again.
     #[error("the run loop is faulty: {0}")]
     RunLoop(&'static str),
 }

@@ -128,6 +128,8 @@ impl HardState {
     /// A witness sets the highest bit of the stored commit index. No valid index contains this bit.
     /// So a data node recognizes the log of a witness, and cannot start from it by mistake. Use
     /// [`committed`](Self::committed) to read the index without this bit.
+    ///
+    /// A witness refuses the log of a data node too, unless that log has no entries and no vote.
     #[must_use]
     pub const fn is_of_witness(self) -> bool {
         self.commit_index.0 & WITNESS_BIT != 0 && self.commit_index.0 != u64::MAX

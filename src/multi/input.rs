@@ -17,7 +17,7 @@ use crate::message::{Body, Heartbeat, Message, Token};
 use crate::storage::Storage;
 use crate::types::{NodeId, Term};
 
-/// The reason why a set has rejected a parcel. It has changed nothing.
+/// The reason why a set has rejected a parcel. It has changed nothing. Log the error, and continue.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ParcelError {

@@ -27,7 +27,8 @@ pub struct Settings {
     /// The timeouts and the limits of each node. Use the same timeouts on all machines. The set
     /// replaces the id, the position and the incarnation, and mixes the seed with the group.
     ///
-    /// Default: that of [`Config::new`], but `max_tail_bytes` is 1 MiB.
+    /// Default: that of [`Config::new`], but `max_tail_bytes` is 1 MiB. If you assign your own
+    /// `Config`, with any id, lower that limit there too: it applies to each group separately.
     pub node: Config,
     /// The size of the entries that all groups together may have on their way to the disk of one
     /// other machine. A link stays busy with 1.5 times the bytes that it carries in a round trip and

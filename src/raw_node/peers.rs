@@ -90,6 +90,8 @@ impl<S: Storage> RawNode<S> {
 
     /// Assigns a member to a commit group, for example a zone, rack or region. `None` removes the
     /// member from its group. [`set_group_commit`](Self::set_group_commit) explains the groups.
+    ///
+    /// Repeat this call after each start. A witness always counts for the group of the leader.
     pub fn assign_commit_group(&mut self, member: NodeId, group: Option<NonZeroU64>) {
         self.active()
             .change_groups(|groups| groups.assign(member, group));

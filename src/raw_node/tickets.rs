@@ -51,6 +51,9 @@ impl<S: Storage> RawNode<S> {
     ///
     /// Returns an error and changes nothing if the ticket belongs to another node or to an earlier
     /// start, or if an earlier one is missing. Also returns an error if the node has stopped.
+    ///
+    /// A rejected ticket is used up. So after [`AcknowledgeError::TicketSkipped`], start the node
+    /// again.
     pub fn written(
         &mut self,
         ticket: Ticket,

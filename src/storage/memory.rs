@@ -84,7 +84,8 @@ const WORTH_SHARING: u64 = 32;
 /// allocate and free this memory would cost more than another request.
 const MAX_JOINED: u64 = 1024;
 
-/// The reason why a call of [`MemStorage`] failed. The call has changed nothing.
+/// The reason why a call of [`MemStorage`] failed. The call has changed nothing. Correct its
+/// arguments.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum MemStorageError {
