@@ -49,6 +49,9 @@ impl DecodeError {
 }
 
 /// The reason for a [`DecodeError`].
+///
+/// Drop such a message of a peer. If the bytes come from your disk, the disk has lost data.
+/// Then remove the node from its group, and add one with an empty disk and a new id.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Reason {

@@ -75,6 +75,12 @@ pub struct RawNode<T: Storage> {
 impl<T: Storage> RawNode<T> {
     /// Starts a node from the data in its storage.
     ///
+    /// The log can end before the stored commit index, after a crash or a loss of data. The node
+    /// then logs a warning, and does not campaign until a leader has sent it these entries. It
+    /// votes only for a node that has committed them, or whose log reaches that index in the stored
+    /// term. If no leader is elected although all nodes run, and you know that the disk has lost
+    /// nothing, store the last index of the log as its commit index.
+    ///
     /// # Errors
     ///
     /// Returns an error with the remedy in these cases:
@@ -85,6 +91,21 @@ impl<T: Storage> RawNode<T> {
     /// * [`Config::applied`] is above the stored commit index, and the log ends in an earlier term
     ///   than the stored one. With such a log, a commit index beyond its end counts as the index
     ///   before its first entry.
+    ///
+    /// The last error contains "may be outdated". The node cannot distinguish its causes:
+    ///
+    /// | cause | remedy |
+    /// |---|---|
+    /// | The state machine has restored a snapshot, and the log has not. | Finish storing the snapshot, or replace the node. |
+    /// | The hard state is stored, and the entries of the same `Ready` are not. | Store `Config::applied` as the commit index, unless the disk has lost entries. |
+    /// | Entries are applied, and their commit index is not stored. | Store `Config::applied` as the commit index. |
+    ///
+    /// **Raise the commit index only if you know that no snapshot was being restored.** Otherwise
+    /// the node commits outdated entries. If in doubt, replace the node by one with a new id.
+    ///
+    /// The check misses the first cause if your program has fetched the snapshot itself, or if
+    /// `almadia-raft-master` starts with `Config::applied` after the end of the log. So store each
+    /// snapshot in the log before you restore it.
     pub fn new(config: &Config, store: T, logger: &Logger) -> Result<Self> {
         config.validate()?;
         let Start {
@@ -251,7 +272,14 @@ impl<T: Storage> RawNode<T> {
     ///   it, and so does the next tick, campaign or proposed change.
     ///
     /// If a snapshot has replaced the entry, the call keeps the members of the snapshot. The node
-    /// recognizes such a change until you report its entry as applied.
+    /// recognizes such a change by its content, and takes it for a new one in these cases:
+    ///
+    /// * You have reported its entry as applied.
+    /// * An equal change waits after the snapshot.
+    /// * Since the snapshot, you have passed a change that is in no waiting entry.
+    ///
+    /// The node can then form a second quorum, so skip each entry before `raft_log.first_index()`.
+    /// Report the snapshot as applied before you force a change without an entry.
     ///
     /// # Errors
     ///
@@ -279,7 +307,10 @@ impl<T: Storage> RawNode<T> {
     /// no index for some time.
     ///
     /// Reads can share a context: the n-th answer with this context is recent enough for the n-th
-    /// read. But if the leader runs raft-rs, each context must be unique in the cluster.
+    /// read. For this, the entry in `MsgReadIndex` has a token in its field `context`, and `rctx`
+    /// in its `data`. Each context must be unique in the cluster if the leader runs raft-rs, or if
+    /// your program replaces the token or answers without it. To keep the token in your own answer,
+    /// move the entries of the request into it.
     pub fn read_index(&mut self, rctx: Input!()) {
         self.raft.read_index(bytes(rctx).into());
     }
@@ -370,7 +401,9 @@ impl<T: Storage> RawNode<T> {
     /// `number` is the [number](Ready::number) of this `Ready`.
     ///
     /// Elections are faster if you also report a `Ready` that has no entries, but has
-    /// [`must_sync`](Ready::must_sync).
+    /// [`must_sync`](Ready::must_sync). Without that report, the node waits for its term and its
+    /// vote until a timeout, and cannot adapt its elections to a slow disk. Its messages still wait
+    /// for the real write.
     pub fn on_persist_ready(&mut self, number: u64) {
         self.output.persisted(&mut self.raft, number);
     }

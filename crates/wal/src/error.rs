@@ -12,7 +12,7 @@ use crate::log::LogError;
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum WalError {
-    /// The directory cannot be created or locked.
+    /// The directory cannot be created or locked. Check its path and its permissions.
     #[error("the directory {} cannot be used: {error}", path.display())]
     Directory {
         /// The path of the directory.
@@ -35,7 +35,7 @@ pub enum WalError {
     /// The files cannot be read or written.
     #[error(transparent)]
     Log(Arc<LogError>),
-    /// The system has refused to start a thread.
+    /// The system has refused to start a thread. Raise its limit for threads, and start again.
     #[error("a thread of the log cannot start: {0}")]
     Thread(#[source] Arc<io::Error>),
     /// The writer thread has panicked.

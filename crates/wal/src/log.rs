@@ -102,7 +102,7 @@ impl Default for Options {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum LogError {
-    /// The operating system has reported an error.
+    /// The operating system has reported an error. Repair the disk, or free space.
     #[error("log file {file}: {error}")]
     Io {
         /// The name of the file.

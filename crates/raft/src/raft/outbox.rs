@@ -17,7 +17,10 @@ use crate::read_only::ReadState;
 use crate::storage::Storage;
 
 /// The field `msgs` of [`Raft`], which is computed when you use it. This takes about as long as
-/// [`RawNode::ready`](crate::RawNode::ready).
+/// [`RawNode::ready`](crate::RawNode::ready), and can read the disk.
+///
+/// Reading it does not show the probe directly after `become_probe`. `drain` and the next `Ready`
+/// return that message.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Outbox {

@@ -13,7 +13,7 @@ macro_rules! same {
     )+};
 }
 
-/// Shows the result of a program with raft 0.7.0, and with this crate. The README explains these
+/// Shows the result of a program with raft 0.7.0, and with this crate. The README summarizes these
 /// differences.
 macro_rules! different {
     ($module:ident, $($name:ident: $theirs:literal, $ours:literal;)+) => {$(

@@ -1,6 +1,6 @@
 //! The intended differences between the getters of this crate and those of raft 0.7.0.
 //!
-//! The README of the crate describes each of them for users.
+//! The README of the crate describes those that matter to users.
 
 use self::Effect::{Any, Only, Pause};
 use super::choices::Choices;
