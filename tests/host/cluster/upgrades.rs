@@ -1,4 +1,4 @@
-//! The upgrades of services in `docs/upgrade-rules.md`. `cases` has the changes of values,
+//! The upgrades of services in `docs/upgrades.md`. `cases` has the changes of values,
 //! `timers` those of timers, and this file has the other rows. `renamed` runs changed names in the
 //! simulator. `defaults` has programs that declare too little.
 

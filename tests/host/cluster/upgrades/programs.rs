@@ -1,4 +1,4 @@
-//! The programs before and after each change in the table of `docs/upgrade-rules.md`. Their
+//! The programs before and after each change in the table of `docs/upgrades.md`. Their
 //! commands, replies and states contain these values.
 
 use std::fmt::Debug;
