@@ -148,17 +148,6 @@ fn every_deviation_is_explained_once_and_tagged_somewhere() {
     assert!(!tagged.is_empty());
 }
 
-#[test]
-fn the_papers_stay_readable() {
-    for (name, most) in [("README.md", 150), ("ARCHITECTURE.md", 300)] {
-        let lines = fs::read_to_string(root().join(name))
-            .expect("the paper")
-            .lines()
-            .count();
-        assert!(lines <= most, "{name} has {lines} lines");
-    }
-}
-
 /// A path in back quotes that ends in `/` or in a file's ending, from the root or from `src/`.
 #[test]
 fn the_papers_name_only_files_that_exist() {

@@ -1,7 +1,8 @@
 //! What has gone wrong in other implementations, and must not here: one test for each scenario of
-//! `docs/scenarios.md` that no other test shows, named after its id there.
+//! `scenarios.txt` that no other test shows, named after its id there.
 //!
-//! Owns the table's own check as well. Holds no rule of the protocol.
+//! `rules.txt` lists the rules of Raft with their code and their tests. `table.rs` checks both
+//! files.
 
 mod elections;
 mod insight;

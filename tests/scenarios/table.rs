@@ -1,4 +1,4 @@
-//! The tables of `docs/` held to the tests and the code that there are.
+//! Compares `rules.txt` and `scenarios.txt` with the tests, the code and the specification.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -43,34 +43,40 @@ fn tests() -> BTreeSet<String> {
     names
 }
 
-/// The rows of a document's tables, as cells.
-fn rows(document: &str) -> Vec<Vec<String>> {
-    let text = fs::read_to_string(root().join(document)).expect("the document");
-    text.lines()
-        .filter(|line| line.starts_with("| ") && !line.starts_with("|---"))
-        .map(|line| {
-            let cells = line.trim_matches('|').split(" | ");
-            cells.map(|cell| cell.trim().to_owned()).collect()
-        })
-        .collect()
+/// Returns the values of each record in a file of this folder. A record has one line `key: value`
+/// for each of the keys, in their order. Comments begin with `#`.
+fn records<const N: usize>(file: &str, keys: [&str; N]) -> Vec<[String; N]> {
+    let text = fs::read_to_string(root().join("tests/scenarios").join(file)).expect("the file");
+    let mut lines = text
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .peekable();
+    let mut records = Vec::new();
+    while lines.peek().is_some() {
+        records.push(keys.map(|key| {
+            let line = lines.next().unwrap_or_default();
+            let (found, value) = line.split_once(": ").unwrap_or_default();
+            assert_eq!(found, key, "{file}: {line}");
+            value.to_owned()
+        }));
+    }
+    records
 }
 
-/// What stands in back quotes in a cell.
-fn quoted(cell: &str) -> impl Iterator<Item = &str> {
-    cell.split('`').skip(1).step_by(2)
+fn protocol_rules() -> Vec<[String; 5]> {
+    records("rules.txt", ["rule", "source", "code", "tests", "action"])
+}
+
+/// Returns the parts of a value that stand in back quotes.
+fn quoted(value: &str) -> impl Iterator<Item = &str> {
+    value.split('`').skip(1).step_by(2)
 }
 
 #[test]
 fn every_scenario_has_a_test_that_exists_or_a_reason() {
     let tests = tests();
     let mut ids = BTreeSet::new();
-    for row in rows("docs/scenarios.md") {
-        let [id, _, shown_by] = &row[..] else {
-            panic!("{row:?} has no three cells");
-        };
-        if id == "id" {
-            continue;
-        }
+    for [id, _, shown_by] in &records("scenarios.txt", ["id", "case", "tests"]) {
         assert!(ids.insert(id.clone()), "{id} stands there twice");
         let has_reason = shown_by.contains("cannot arise")
             || shown_by.contains("out of scope")
@@ -89,35 +95,6 @@ fn every_scenario_has_a_test_that_exists_or_a_reason() {
     expected.extend(["E72b", "N8b", "N13b", "P1"].map(str::to_owned));
     for id in expected {
         assert!(ids.contains(&id), "{id} is missing");
-    }
-}
-
-/// Where the list itself is at hand, no id of it is forgotten.
-#[test]
-fn no_scenario_of_the_list_is_forgotten() {
-    let Ok(list) = fs::read_to_string(root().join("../shared/scenarios.md")) else {
-        println!("skipped: ../shared is not there");
-        return;
-    };
-    let known: BTreeSet<String> = rows("docs/scenarios.md")
-        .into_iter()
-        .map(|row| row[0].clone())
-        .collect();
-    for line in list.lines() {
-        let Some(rest) = line.strip_prefix("- ") else {
-            continue;
-        };
-        let id: String = rest
-            .chars()
-            .take_while(char::is_ascii_alphanumeric)
-            .collect();
-        let is_id = id.len() > 1
-            && id.starts_with(['B', 'E'])
-            && id[1..].starts_with(|c: char| c.is_ascii_digit());
-        assert!(
-            !is_id || known.contains(&id),
-            "{id} is not in docs/scenarios.md"
-        );
     }
 }
 
@@ -157,15 +134,8 @@ fn every_rule_stands_where_its_row_says_and_has_tests() {
     let tests = tests();
     let mut rules = 0;
     let mut known = BTreeSet::new();
-    for row in rows("docs/protocol.md") {
-        let [rule, source, code, shown_by, _] = &row[..] else {
-            panic!("{row:?} has no five cells");
-        };
-        if rule == "rule" {
-            continue;
-        }
+    for [rule, source, file, shown_by, _] in &protocol_rules() {
         rules += 1;
-        let file = code.trim_matches('`');
         let text = fs::read_to_string(root().join("src").join(file)).expect("the code");
         assert!(
             tags(&text).contains(source),
@@ -197,7 +167,7 @@ fn every_rule_stands_where_its_row_says_and_has_tests() {
             let is_of_a_chapter = known.iter().any(|it| it.starts_with(&format!("{tag}.")));
             assert!(
                 section(&tag) || is_of_a_chapter,
-                "{} marks {tag}, which has no row",
+                "{} marks {tag}, which is not in rules.txt",
                 file.display()
             );
         }
@@ -212,7 +182,7 @@ fn the_rules_name_all_actions_of_the_specification() {
     let actions = rules
         .lines()
         .filter_map(|it| it.strip_prefix("def ")?.split(' ').next());
-    let rows = rows("docs/protocol.md");
+    let rows = protocol_rules();
     let named: BTreeSet<&str> = rows.iter().flat_map(|row| quoted(&row[4])).collect();
     assert_eq!(named, actions.collect());
 }

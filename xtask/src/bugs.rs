@@ -1,8 +1,8 @@
 //! Known bugs of other Raft libraries, as patches for a copy of the core.
 //!
-//! Each bug names its scenario in `docs/scenarios.md`. `hunt.rs` checks which tools find it. A
-//! patch contains the text that it replaces, so an outdated patch causes an error instead of a bug
-//! without effect.
+//! Each bug names its scenario in `tests/scenarios/scenarios.txt`. `hunt.rs` checks which tools
+//! find it. A patch contains the text that it replaces, so an outdated patch causes an error
+//! instead of a bug without effect.
 
 /// The file, the old text and the new text.
 pub(crate) type Patch = (&'static str, &'static str, &'static str);
