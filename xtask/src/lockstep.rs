@@ -19,7 +19,7 @@ const CASES: u64 = 2000;
 /// The number of cases in the first attempt, which finds most bugs.
 const FIRST_CASES: u64 = 100;
 
-/// A bug that is close to a rule of `docs/deviations.md`.
+/// A bug that is close to a rule of `harness/tests/lockstep/rules.rs`.
 struct Bug {
     id: &'static str,
     what: &'static str,

@@ -8,7 +8,18 @@
 //! seed and the inputs that have led to it. Read `pair.rs` first.
 //!
 //! `ALMADIA_LOCKSTEP_SEEDS` sets the number of cases, `ALMADIA_LOCKSTEP_FIRST` the first.
-//! `docs/testing.md` lists what is left out. `cargo xtask lockstep` plants bugs beside the rules.
+//! `cargo xtask lockstep` plants bugs beside the rules.
+//!
+//! The comparison does not cover:
+//!
+//! * slow disks, and storages that return log entries only after a delay
+//! * logs with several membership changes beyond their commit index (Deviation D15)
+//! * limits for the size of uncommitted entries, and of committed entries that are not applied yet
+//! * leases, group commit, and calls of `request_snapshot` and `forget_leader`
+//! * values of `max_message_bytes` other than one entry and no limit, because the libraries
+//!   calculate sizes differently
+//! * settings that change while a node runs, and entries with a `context`
+//! * most messages that only raft-rs nodes send, because all peers in this test are almadia nodes
 
 mod cluster;
 mod disk;
@@ -134,22 +145,6 @@ fn every_difference_to_raft_rs_is_a_decision() {
 #[test]
 fn rare_rules_apply_in_cases_by_hand() {
     rare::run();
-}
-
-#[test]
-fn the_deviations_are_these() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/deviations.md");
-    let page = std::fs::read_to_string(path).expect("the page can be read");
-    let listed: Vec<&str> = page
-        .lines()
-        .filter_map(|line| line.strip_prefix("* L"))
-        .map(|line| line.split(':').next().unwrap_or_default())
-        .collect();
-    let named: Vec<&str> = RULES
-        .iter()
-        .map(|(_, id, _)| id.trim_start_matches('L'))
-        .collect();
-    assert_eq!(listed, named, "docs/deviations.md lists other differences");
 }
 
 /// A difference, with the inputs that have led to it.
