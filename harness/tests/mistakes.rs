@@ -2,6 +2,12 @@
 //!
 //! Owns the runs, and the least number of mistakes in them. All checks of the simulator are
 //! enabled. `omitted_duties.rs` has the mistakes that end a run.
+//!
+//! The node cannot notice three variants, so the runs omit them:
+//!
+//! * other members at a start, if the changes that show the difference are compacted
+//! * a snapshot with other members, after a restart of its node
+//! * a loss of entries, before a leader has shown it or after another restart
 
 use std::collections::BTreeSet;
 

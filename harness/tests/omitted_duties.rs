@@ -2,6 +2,15 @@
 //! acknowledged entry is lost.
 //!
 //! Owns the runs and what counts as a report. The list of duties is `Duty`.
+//!
+//! | omitted duty | reported by |
+//! |---|---|
+//! | append the entries, store the hard state, or install the snapshot | `Storage::acknowledged` |
+//! | finish the write before it is acknowledged | `Storage::acknowledged` |
+//! | process each `Ready` that contains a write | the next `advance`, `Storage::acknowledged`, or the log store, which rejects the next entries |
+//! | process each `Ready` that contains committed entries | the next `advance`, or `Applied::advance` |
+//! | call `apply_conf_change` | `Event::ChangeOverdue` |
+//! | finish the write before `messages_after_persist` are sent | only the simulator, because a node does not know when its messages are sent |
 
 use almadia_harness::{
     Checks, Duty, MachineAction, Membership, Profile, Simulated, Violation, ViolationKind, record,

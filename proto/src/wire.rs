@@ -3,6 +3,9 @@
 //! Owns the four kinds of fields that the schema uses: numbers, bytes, messages, and lists of
 //! numbers. Rejects terms and indexes above their maximum, and node ids that are zero. Does not
 //! know the messages of the schema: other modules list the fields of each message.
+//!
+//! The field functions of `protobuf` 3 are not used, because they pay for their ability to read
+//! from a stream.
 
 use almadia::{LogIndex, NodeId, Term};
 use bytes::{Buf, BufMut, Bytes};

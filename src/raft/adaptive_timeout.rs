@@ -5,6 +5,19 @@
 //! kinds of evidence: repeated slow writes of the own vote, an answer that arrives after the node
 //! has stopped waiting, and a series of split votes. Silence is no evidence, so a partition does
 //! not make the timeouts grow. Leases do not depend on this file.
+//!
+//! | evidence | estimated duration of a write |
+//! |---|---|
+//! | two writes of the own vote in a row each take more than half an election timeout | about the shorter time, up to `MAX_OF_WRITE` |
+//! | a late answer to a vote request or a late acknowledgement; `SPLITS` split votes in a row | from the second time on: twice the last estimate, up to `MAX` |
+//!
+//! In the next `TIMEOUTS` elections, the timeout is longer by one to three estimates. A new leader
+//! allows two estimates for its quorum check, unless its votes were prompt. A follower returns to
+//! the usual timeouts when its leader has committed an entry.
+//!
+//! A vote for another node counts as one of these elections. Without `pre_vote`, two fast nodes
+//! could then use up each other's evidence. With random timeouts, up to `MAX_FREE_VOTES` votes
+//! after a late answer or after split votes therefore do not count.
 
 use core::mem::take;
 

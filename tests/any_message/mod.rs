@@ -2,6 +2,11 @@
 //!
 //! Owns how many runs are tried, and how a failing one is made short; what must hold stands in
 //! `property.rs`, which the fuzz target shares.
+//!
+//! proptest creates the bytes of each step separately, so it can shorten a failing run. The steps
+//! come from `arbitrary`, because the strategies of proptest do not work with the bytes of a
+//! fuzzer: `prop_oneof!` drops half of the remaining bytes for each skipped alternative, and a
+//! range never returns without bytes.
 
 mod property;
 

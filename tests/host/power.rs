@@ -1,7 +1,14 @@
 //! Hosts in their own processes lose their power on real file systems. Each must start again, and
 //! keep what it has acknowledged.
 //!
-//! This file chooses the faults. `docs/testing.md` lists what they need, and the variables.
+//! This file chooses the faults. `docs/testing.md` lists what they need.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `ALMADIA_POWER_ROUNDS` | the number of rounds, each with one or more losses of power |
+//! | `ALMADIA_POWER_SEED` | the seed of the faults; the timing of the processes still differs |
+//! | `ALMADIA_POWER_FILE_SYSTEMS` | the file systems, separated by spaces |
+//! | `ALMADIA_POWER_MOUNT` | their mount options |
 
 mod device;
 mod program;

@@ -2,6 +2,11 @@
 //!
 //! Each group has some collections. Most of them stay tiny, and the usual room for four elements
 //! would waste memory. Those that the log also needs are in `almadia-wal`.
+//!
+//! Each user compiles the host, and the compiler copies generic code for each type. To keep this
+//! build short, use `SortedMap` instead of `BTreeMap`, the sort of `almadia-wal` instead of that of
+//! a slice, and `service::own_types` instead of the decoder of rmp-serde. The exceptions are the
+//! API, the types of users, and hot paths.
 
 mod lazy_box;
 

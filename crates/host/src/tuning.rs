@@ -258,7 +258,8 @@ pub(crate) const OVERDUE_TICKS: u64 = 10 * ELECTION_TICKS;
 pub(crate) const CHECKPOINT_SHARE: u32 = 8;
 pub(crate) const CHECKPOINT_TICKS: u32 = ELECTION_TICKS as u32 / 2;
 
-/// A batch of a feed ends after about this number of events, if few match its filter, because commands wait meanwhile.
+/// A batch of a feed ends after about this number of events, if few match its filter, because
+/// commands wait meanwhile.
 pub(crate) const MAX_SCANNED_EVENTS: usize = 8192;
 /// A subscriber gets a later cursor when this number of events have not matched its filter. Until
 /// then, each review tests them again.

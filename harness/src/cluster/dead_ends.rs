@@ -3,6 +3,10 @@
 //! Owns the copy of a cluster in which only a minimal quorum continues, and the states that the
 //! manual excuses. The quorum belongs to the newest applied membership, and one of its nodes has
 //! applied that membership.
+//!
+//! The copy drops group commit if its quorum cannot meet the commit groups. The check excuses a
+//! witness with the longest log, and a leader that waits with its own removal. It does not run with
+//! raft-rs, without D12, or after a disk has lost its commit index (D15).
 
 use almadia::{
     EntriesRequest, Entry, LogId, LogIndex, Membership, NodeId, Payload, Purpose, Storage,

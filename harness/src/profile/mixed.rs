@@ -3,6 +3,39 @@
 //! Owns the faults and calls that these profiles must omit because of raft-rs, with the reason for
 //! each omission. Must not know how the run loop calls a raft-rs node, because `raft_rs.rs` defines
 //! that.
+//!
+//! All profiles except `calibration` avoid these faults, which would end many runs:
+//!
+//! | raft-rs 0.7 | the simulator |
+//! |---|---|
+//! | panics if it campaigns while it installs a snapshot | sends the node neither ticks nor `TimeoutNow` during the installation |
+//! | panics if its log is compacted beyond the index that was reported to it as applied | compacts the log only up to this index |
+//! | panics if it rejects a pre-vote in term 0 because of a priority | does not deliver such a pre-vote |
+//! | rejects a candidate with a lower priority, unless the candidate has a longer log | uses priorities only in `mixed-priorities` |
+//! | restarts its election timeout after each vote request that it rejects | gives all nodes the same timeouts |
+//! | continues to lead after its removal from the group, and panics on the next acknowledgement | makes the removed leader a follower |
+//! | accepts impossible membership changes, and replaces rejected changes with an empty entry | checks each change before it proposes the change |
+//! | uses the membership in a snapshot as soon as it accepts the snapshot | does not pass it the membership changes that this snapshot already contains |
+//! | can lose acknowledged entries when it installs a snapshot that it has requested | requests a snapshot only if the whole log of the node is committed |
+//! | can answer a read with the result of another read, or not at all | uses a unique context for each read, and accepts reads without a result |
+//! | becomes the leader before its own vote is durable, if it is the only voter | creates no group with a single voter |
+//! | panics if its storage cannot be read | lets all reads succeed |
+//! | has no safety margin for leases, and keeps its lease during a transfer | disables leases |
+//! | forgets the commit groups of new members, and all commit groups after a snapshot | disables group commit |
+//!
+//! A raft-rs node need not return a result for every read and transfer, and its limits are not
+//! checked. All other properties apply to both kinds.
+//!
+//! Storage errors, priorities and commit groups fail often, so each has its own `calibration`
+//! profile. These precautions remain there:
+//!
+//! * A node starts with a commit index of at least its applied index.
+//! * A peer receives only snapshots whose membership contains it.
+//! * The storage reports data as temporarily unavailable only where raft-rs allows this error.
+//! * The log is compacted only up to the index that was reported to raft-rs as applied.
+//! * The limits for unacknowledged messages do not change during a run.
+//! * Reads are requested only while there is a leader.
+//! * Each `Ready` is acknowledged with `advance_append_async`.
 
 use super::{Calls, Membership, Mix, Profile, Ticking};
 use crate::dice::Dice;

@@ -3,6 +3,23 @@
 //!
 //! Owns the choice of the voters that stay connected, and of the other links that are cut. Must not
 //! know what the connected voters must achieve, because `cluster/partition.rs` checks that.
+//!
+//! The connected voters must commit under these conditions:
+//!
+//! | `pre_vote` | `check_quorum` | the quorum commits |
+//! |---|---|---|
+//! | on | on | in all cases |
+//! | off | on | if all nodes have the same election timeouts |
+//! | off | off | if all nodes have the same election timeouts, and the partition is symmetric |
+//! | on | off | if the partition is symmetric, all logs are equal, and the old leader receives no proposals |
+//!
+//! * Without `pre_vote`, a node that cannot win can prevent an election. Each vote for it restarts
+//!   the timeout of the voter. If its own timeout is shorter, it requests the next vote before that
+//!   voter campaigns.
+//! * Without `check_quorum`, a leader that receives no answers never steps down. Followers that
+//!   receive its heartbeats elect no other leader.
+//! * With only `pre_vote`, a voter that still hears the old leader does not campaign. If only this
+//!   voter has the latest entries, no other can win.
 
 use almadia::NodeId;
 

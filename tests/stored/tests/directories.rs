@@ -3,6 +3,9 @@
 //! Those of commit 2f2ccf8 have five groups, those of 9f77f3f have services in placed groups, those
 //! of c0cd8d3b have key ranges on the disk, and those of 220a3bf7 have transactions and the bounds
 //! of keys. Those of 09dc7a3e have a retirement and single releases of results.
+//!
+//! Never change an archive, or the values that a test expects in it. Each archive is opened by the
+//! program of the same name, which may follow changes of the API. The test needs `tar` and `xz`.
 
 use std::fs::{self, File};
 use std::net::TcpListener;

@@ -10,6 +10,14 @@
 //! | `end`, `groups` | the job itself, from memory |
 //!
 //! Until then, the file is a [`Problem`].
+//!
+//! A file is damaged if it is missing, too short or unreadable, has a wrong checksum, or is a
+//! snapshot of another group or entry. Where possible, the job first drops the file from the cache
+//! of the system, so that its reads reach the disk. It skips the files that no start needs.
+//!
+//! A full disk prevents a replacement. So does a group that is closed, has diverged, cannot save
+//! its state, or keeps its history. During an upgrade, the new program writes the replacement in
+//! its own format, which can prevent a rollback on this host.
 
 mod walk;
 

@@ -3,6 +3,9 @@
 //!
 //! Gives each write its number, and decides when it is sent again. A group applies each number only
 //! once. This code accesses neither the Raft node nor the callers.
+//!
+//! `Replies` of the core cannot match these writes to their results. It needs the index of an
+//! entry, which a follower does not learn, and which changes with each retry.
 
 use std::collections::VecDeque;
 use std::ops::Range;

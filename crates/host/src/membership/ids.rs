@@ -9,6 +9,15 @@
 //! therefore keep all 64 bits, and the others keep only the bits of the host.
 //!
 //! A [`NodeId`] always names a replica. It is the form that the core uses, and it cannot be 0.
+//!
+//! Each sort of id has its own type, so that the compiler rejects a swap. The formats contain plain
+//! numbers. Choose a conversion by the sort of the group:
+//!
+//! | group | conversions |
+//! |---|---|
+//! | placed | `ReplicaId::host`, `HostId::of_node` |
+//! | on all hosts | `HostId::of_member`, `HostId::member`, `ReplicaId::member_host` |
+//! | either | `known_host` |
 
 use std::fmt;
 

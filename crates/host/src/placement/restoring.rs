@@ -3,6 +3,10 @@
 //!
 //! A restore first reserves the names of its groups in the catalog, and each reservation ends when
 //! its group is complete.
+//!
+//! The record of each group keeps its *origin*: the id of the backup, and its own id in there. A
+//! reservation has the same origin, so a restore that only continues another one needs no further
+//! state.
 
 use std::collections::BTreeSet;
 

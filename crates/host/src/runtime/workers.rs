@@ -1,4 +1,7 @@
 //! The threads that run the jobs of the engine.
+//!
+//! One thread clones, encodes and checks the states of services, because allocators reuse freed
+//! memory only on the same thread.
 
 use std::io;
 use std::num::NonZero;

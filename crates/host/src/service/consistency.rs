@@ -8,6 +8,9 @@
 //! * `stream` compares results and states with each peer. `settling` is a shorter way for equal
 //!   results. `verdicts` marks a replica as diverged if it differs from a majority that agrees.
 //! * `checksums` takes the place of the states if a state machine chooses the data to compare.
+//!
+//! Replicas do not compare results that they have skipped with a snapshot, or that a peer has
+//! already dropped. Only a comparison of the states covers these.
 
 mod checkpoints;
 mod checksums;

@@ -8,6 +8,9 @@
 //! The batches are written in their order. So users' writes must never use up the reserve of a full
 //! disk: the deletion of a group would wait behind them forever. Only few of them wait for a disk
 //! that can fill soon, and a full disk takes them only while much is left.
+//!
+//! A leader with a full disk that cannot hand over keeps the writes of other hosts in order until
+//! it has room again. Their hosts can fail them meanwhile, so such a write may still be applied.
 
 use super::Storage;
 use crate::log::GroupId;

@@ -7,6 +7,9 @@
 //! host, and elect other leaders, route around it and replace its replicas.
 //!
 //! A snapshot that stalls also begins a test. The padding consists of pings.
+//!
+//! An idle cluster does not notice a wrong MTU. If all hosts have one, the first large write stops
+//! the cluster until the operator corrects it.
 
 use std::mem;
 use std::time::Duration;

@@ -2,6 +2,17 @@
 //!
 //! Where a correct host has a choice, the model assumes the one that promises a caller less. So a
 //! failed check shows a fault of the host. Times are seconds, and rates are calls per second.
+//!
+//! | subject | assumption |
+//! |---|---|
+//! | quorum | The share is the lowest of those with all followers and with one follower behind. |
+//! | commits | A batch has commands for twice the time of its commit, or for 50 ms, but at most for an eighth of the shortest timeout. |
+//! | hot keys | A latch lasts for one replication and one apply. Beside other load, it also lasts for the queues that cold keys meet on the leader. |
+//! | closed loops, watches | Queues may delay each call by a second. |
+//! | first group | Its reads cost nothing. It has large commands only if there is no other group. |
+//!
+//! Disks and evaluations take no time. A simulated job does all its work at its start, so it cannot
+//! see a caller that leaves meanwhile.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,10 @@
 //! The check of all mixes. It compares the measurements with the model, and prints both.
+//!
+//! * Each caller gets `MIN_SHARE` of its max-min fair share of its dominant resource.
+//! * A caller that asks for more has a resource that does useful work for `MIN_USE` of the time.
+//! * No call is shed or late in a run below the capacity.
+//! * Pending effects stay within those of one timeout, plus `SPARE_EFFECTS`.
+//! * No host becomes unready, and no leader changes.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -9,6 +9,12 @@
 //!
 //! These targets rest on estimates. If calls miss their timeouts nevertheless, the largest flows
 //! lower their targets further, even below their estimated latency without a queue.
+//!
+//! The *slack* of a call is its timeout minus its latency without a queue. The *share* of a flow is
+//! the part that it takes of the busiest resource that it uses.
+//!
+//! Calls can also be late for another reason. So the backoff for a smaller flow ends when the
+//! shares are similar, when another flow has a far larger share, or when the bottleneck has room.
 
 use std::time::Duration;
 

@@ -7,6 +7,9 @@
 //!
 //! A group stays awake for some ticks after that. If many do so, their ticks and heartbeats delay
 //! each other, and they stay awake even longer. So an overloaded host has fewer slots.
+//!
+//! After a restart, many groups can wait for a slot. The host then reports in its keepalives that
+//! it is catching up, so that the others transfer no leaderships back to it yet.
 
 use std::collections::{BTreeMap, VecDeque};
 

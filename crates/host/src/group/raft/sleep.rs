@@ -6,6 +6,10 @@
 //! wakes a replica, except for late answers to heartbeats.
 //!
 //! A host counts as lost after it has been silent for an election timeout.
+//!
+//! A group that one write has woken sleeps again as soon as its leader has applied the write, and
+//! all running followers have stored it. If all followers run, the message that lets them sleep
+//! also commits the write. A group that is woken again and again stays awake.
 
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,10 @@
 //! wants the next answer, so nothing piles up for a slow one. A long review takes several jobs,
 //! which alternate with those for commands and queries. While commands keep coming, the reviews
 //! pause, so that they take only a share of the time.
+//!
+//! A watch is a long poll: a query with the digest of the last answer. Its host renews it rarely,
+//! and sends it again to each new leader. A relayed one is renewed often, because no connection
+//! would report a failure of the leader.
 
 use std::ops::Range;
 use std::time::Instant;

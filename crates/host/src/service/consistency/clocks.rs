@@ -6,6 +6,11 @@
 //! The time of a group never goes back, so a clock that is ahead does lasting harm. The voters of a
 //! group can be a small part of the cluster. So their time is also limited by the clocks of all
 //! members that this host hears.
+//!
+//! Two cases remain. Late clocks on the only running majority, or on half of the members that are
+//! heard, delay the time. It later jumps ahead, so timers from this period fire early. And hosts
+//! with wrong clocks that hear too few others can still move the time of their groups ahead. The
+//! status reports both.
 
 use std::time::{Duration, Instant};
 

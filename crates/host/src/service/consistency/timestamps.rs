@@ -1,6 +1,10 @@
 //! The time that the leader of a service gives to its commands, and the timers that become due.
 //!
 //! All times are milliseconds, since 1970 or of the uptime.
+//!
+//! A leader takes its own clock, but stays within `max_clock_offset` of the latest time that a
+//! majority has reached. It proposes the command of a due timer. Replicas apply this command only
+//! if the timer is still due, so a duplicate has no effect.
 
 use almadia::Membership;
 use bytes::Bytes;

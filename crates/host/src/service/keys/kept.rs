@@ -2,6 +2,11 @@
 //!
 //! Invariant: a key stays until its time ends, unless its caller has released it. If the memory is
 //! short, replies go first, then released keys, and at last the group refuses new keys.
+//!
+//! A proxy may have repeated a call without the knowledge of the client that releases its key. So
+//! the group refuses a releasable call with an unknown key if it has reached its host before a
+//! released key that the group has dropped. The client then retries, and so shows that it has not
+//! released the key.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
