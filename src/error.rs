@@ -57,7 +57,7 @@ pub enum StartError {
     #[error("the stored membership is inconsistent: {0}; correct it, or {REPLACE_NODE}")]
     Membership(#[from] MembershipError),
     /// The stored commit index is outside the log. Either the log has lost its end, or the hard
-    /// state belongs to another log.
+    /// state belongs to another log. Replace the node.
     #[error(
         "the commit index {commit_index} is outside the log ({snapshot_index} to {last_index}), so the \
          log or the hard state has lost data; {REPLACE_NODE}"
@@ -105,6 +105,7 @@ pub enum StartError {
     },
     /// The term of the last log entry is higher than the term of the hard state. So a newer hard
     /// state was lost, together with its vote. The node could vote a second time in the same term.
+    /// Replace the node.
     #[error(
         "the log ends with entry {last_log}, but the hard state has only term {current_term}, so this \
          node may have lost its vote; {REPLACE_NODE}"
@@ -191,7 +192,7 @@ pub enum ProposeError {
     /// An earlier membership change is not applied on the leader yet. Try again later.
     #[error("the leader has not applied an earlier membership change yet; try again later")]
     ChangePending,
-    /// The change cannot be applied to the current membership. The value is the reason.
+    /// The change cannot be applied to the current membership. See the contained error.
     #[error("the membership change is impossible: {0}")]
     Membership(#[from] MembershipError),
     /// The log index has reached its maximum.
@@ -212,27 +213,30 @@ pub enum ProposeError {
 }
 
 /// The reason why the node does not campaign.
+///
+/// A voter without a leader campaigns by itself, so you need not retry the call.
 #[derive(Clone, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CampaignError {
     /// The node has stopped.
     #[error(transparent)]
     Halted(#[from] Halted),
-    /// The node is already the leader.
+    /// The node is already the leader. No action is needed.
     #[error("this node is already the leader")]
     AlreadyLeader,
-    /// The node has no vote, or does not belong to a group yet.
+    /// The node has no vote, or does not belong to a group yet. Choose another node.
     #[error("this node is not a voter")]
     NotAVoter,
-    /// The node is installing a snapshot.
+    /// The node is installing a snapshot. Call `drive`, or process the next `Ready`.
     #[error("this node is installing a snapshot")]
     InstallingSnapshot,
     /// The node has not applied a committed membership change yet, so it may not know the current
-    /// voters. Entries that the storage cannot return now count as such a change.
+    /// voters. Entries that the storage cannot return now count as such a change. Call `drive`, or
+    /// process the next `Ready`.
     #[error("this node has not applied a committed membership change yet")]
     UnappliedChange,
     /// A leader may still have a valid lease, so this node must not start an election yet. Occurs
-    /// only with [`Config::lease_reads`](crate::Config::lease_reads).
+    /// only with [`Config::lease_reads`](crate::Config::lease_reads). Wait for `ticks` ticks.
     #[error("the lease of a leader may be valid for {ticks} more ticks")]
     BoundByLease {
         /// The number of ticks until the lease has ended.
@@ -243,14 +247,15 @@ pub enum CampaignError {
         "the term or the log index has reached its maximum; start a new group with the data of this group"
     )]
     NothingLeft,
-    /// The node is a witness, which stores no data and never leads.
+    /// The node is a witness, which stores no data and never leads. Choose another node.
     #[error("this node is a witness, which never leads")]
     Witness,
     /// A [forced](crate::ElectionKind::Forced) election could elect a leader during the lease of
     /// another one.
     #[error("an election cannot be forced with lease_reads; use campaign or transfer_leader")]
     ForcedWithLeases,
-    /// The node has lost committed entries: see [`StepError::CommitBeyondLog`].
+    /// The node has lost committed entries: see [`StepError::CommitBeyondLog`]. Let another node
+    /// lead.
     #[error("this node has lost committed entries, and waits until a leader has sent them again")]
     LostEntries,
 }
@@ -265,25 +270,27 @@ pub enum TransferError {
     /// This node is not the leader, and knows no leader. Try again later.
     #[error("no leader is known")]
     NoLeader,
-    /// A peer has forwarded the request to this node, which is not the leader.
+    /// A peer has forwarded the request to this node, which is not the leader. Send the request to
+    /// the leader.
     #[error("this node is not the leader; {}", KnownLeader(*leader))]
     NotLeader {
         /// The leader, if this node knows it.
         leader: Option<NodeId>,
     },
-    /// The requested node is already the leader.
+    /// The requested node is already the leader. No action is needed.
     #[error("node {0} is already the leader")]
     AlreadyLeader(NodeId),
-    /// The requested node is not a voter, so it cannot become the leader.
+    /// The requested node is not a voter, so it cannot become the leader. Choose another node.
     #[error("node {0} is not a voter")]
     NotAVoter(NodeId),
     /// This leader has lost its vote, or has [discarded its
     /// state](crate::RawNode::request_snapshot). So it is already handing over to another voter.
+    /// Wait for the next leader.
     #[error(
         "this leader has lost its vote or its state, and is already transferring the leadership"
     )]
     Removed,
-    /// The requested node is a witness, which never leads.
+    /// The requested node is a witness, which never leads. Choose another node.
     #[error("node {0} is a witness, which never leads")]
     Witness(NodeId),
     /// The leader has already asked this other node to take over. Two successors could split the
@@ -306,19 +313,22 @@ pub struct TransferOutcome {
 #[non_exhaustive]
 pub enum TransferFailure {
     /// The transfer took too long: this node has not heard from a new leader in time. The old
-    /// leader may still lead, or there may be a new leader that this node does not know yet.
+    /// leader may still lead, or there may be a new leader that this node does not know yet. Try
+    /// again, or choose another node.
     #[error("the transfer took too long")]
     TimedOut,
-    /// Another node became the leader.
+    /// Another node became the leader. Try again if necessary.
     #[error("node {0} has become the leader")]
     OtherLeader(NodeId),
     /// During the transfer, the requested node has lost its vote, or was reported as a witness.
+    /// Choose another node.
     #[error("the chosen node is no longer a voter that can lead")]
     NotAVoter,
-    /// Another transfer was requested before this one had ended, and has replaced it.
+    /// Another transfer was requested before this one had ended, and has replaced it. No action is
+    /// needed.
     #[error("a later transfer has replaced this one")]
     Superseded,
-    /// The transfer was [cancelled](crate::RawNode::cancel_transfer).
+    /// The transfer was [cancelled](crate::RawNode::cancel_transfer). No action is needed.
     #[error("the transfer was cancelled")]
     Cancelled,
 }
@@ -334,7 +344,7 @@ pub enum ReadError {
     #[error("no leader is known")]
     NoLeader,
     /// A peer has forwarded the read to this node, which is not the leader. The peer forwards the
-    /// read again when it hears from a new leader.
+    /// read again when it hears from a new leader. No action is needed.
     #[error("this node is not the leader; {}", KnownLeader(*leader))]
     NotLeader {
         /// The leader, if this node knows it.
@@ -383,7 +393,8 @@ pub enum RequestSnapshotError {
     /// `almadia-raft` gets this error.
     #[error("this node leads or knows no leader; wait for another leader")]
     NoLeader,
-    /// The node is already installing a snapshot. Only `almadia-raft` gets this error.
+    /// The node is already installing a snapshot. Only `almadia-raft` gets this error. Try again
+    /// later.
     #[error("this node is already installing a snapshot")]
     InstallingSnapshot,
 }
@@ -429,7 +440,8 @@ pub enum AcknowledgeError {
     /// The node has returned a later `Ready` since this one.
     #[error("the node has made a later Ready; call take_write directly after each call of ready")]
     NotLatest,
-    /// The write was made by another node, or before a restart. Drop it.
+    /// The write was made by another node, or before a restart. Drop it. This is normal for a write
+    /// that ends after you have replaced its node.
     #[error("this write was made by another node, or before a restart; drop it")]
     ForeignTicket,
     /// An earlier write has not returned yet. This report is lost, so start the node again.
@@ -475,7 +487,8 @@ pub enum ChangeError {
          or from a snapshot"
     )]
     NoMembership,
-    /// The change cannot be applied to the current membership. The value is the reason.
+    /// The change cannot be applied to the current membership, for the contained reason. Every node
+    /// rejects it in the same way. Continue with the next entry.
     #[error("the membership change is impossible: {0}")]
     Membership(#[from] MembershipError),
     /// The change is not the next one that the node has returned in
@@ -486,6 +499,7 @@ pub enum ChangeError {
     )]
     NotNext,
     /// The rejection could be for the next change, or for one that a restored snapshot contains.
+    /// Pass the changes of those earlier entries as they are, or start the node again.
     #[error(
         "the rejection could be for an entry before the restored snapshot; first pass the changes of \
          these entries as they are, which has no effect, or start the node again"

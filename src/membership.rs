@@ -176,24 +176,27 @@ pub enum MembershipError {
     #[error("the configuration has members, but no voter; keep at least one voter")]
     NoVoters,
     /// A node is listed twice, or in two lists that exclude each other, for example as a voter and
-    /// as a learner.
+    /// as a learner. Correct the [`ConfState`].
     #[error("node {0} is in the configuration twice, or as both a voter and a learner")]
     Conflict(NodeId),
-    /// `learners_next` contains a node that is not a voter of the old configuration.
+    /// `learners_next` contains a node that is not a voter of the old configuration. Correct the
+    /// [`ConfState`].
     #[error("node {0} is in learners_next, but is not an outgoing voter")]
     NotOutgoing(NodeId),
-    /// `auto_leave` is set, but the configuration is not joint.
+    /// `auto_leave` is set, but the configuration is not joint. Correct the [`ConfState`].
     #[error("auto_leave is set, but the configuration is not joint")]
     NothingToLeave,
-    /// A change was requested while the configuration is joint. Leave the joint configuration
-    /// first.
+    /// A change was requested while the configuration is joint. Complete the earlier change with
+    /// [`MembershipChange::leave_joint`] first.
     #[error("the configuration is joint; leave it before the next change")]
     AlreadyJoint,
-    /// The change is [`MembershipChange::leave_joint`], but the configuration is not joint.
+    /// The change is [`MembershipChange::leave_joint`], but the configuration is not joint. No
+    /// action is needed.
     #[error("the configuration is not joint, so it cannot be left")]
     NotJoint,
     /// The changes add or remove more than one voter, which is impossible in one step (Thesis 4.1).
-    /// Use a joint configuration: see [`Transition`].
+    /// Make one change at a time, or use a joint configuration: see [`MembershipChange::of`] and
+    /// [`Transition`].
     #[error("more than one voter would change in one step; use a joint configuration")]
     NeedsJoint,
 }

@@ -1,13 +1,36 @@
-//! `docs/errors.md` and `docs/host-errors.md` name each variant of the errors and problems of the
-//! libraries. Also tests the methods of the errors.
+//! Each variant of the errors and problems of the libraries documents its cause and its remedy, and
+//! `docs/errors.md` quotes real messages. Also tests the methods of the errors.
 
 use std::fs;
 use std::path::Path;
 
 use almadia::{MessageKind, NodeId, ReadError, StepError, StorageError};
 
-/// The enums on the page whose names do not end with `Error`.
+const LIBRARIES: [&str; 5] = [
+    "src",
+    "proto/src",
+    "crates/wal/src",
+    "crates/host/src",
+    "crates/http/src",
+];
+
+/// The checked enums whose names do not end with `Error`.
 const OTHERS: &str = "ErrorKind Notice Obstacle Problem ReadDropped Reason State TransferFailure";
+
+/// The enums whose own documentation has one remedy for all variants.
+const ONE_REMEDY: [&str; 3] = ["ConfigError", "MemStorageError", "Reason"];
+
+/// The enums whose messages are in a `match`, and the code before that `match`.
+const MATCHES: [(&str, &str); 2] = [
+    ("Obstacle", "impl fmt::Display for Obstacle"),
+    ("Problem", "pub const fn remedy("),
+];
+
+/// The verbs with which a remedy begins. Add yours if it is missing.
+const ADVICE: &str = "add call check choose clone complete continue correct drop end find follow \
+    free get give install keep let list look make open pass persist promote put query raise read \
+    recover remove renew repair repeat replace restart restore retry return run see send set split \
+    start stop store synchronize take try upgrade use wait watch write";
 
 /// Returns the text of all Rust files below a folder.
 fn code(path: &Path) -> String {
@@ -25,48 +48,97 @@ fn first_word(text: &str) -> &str {
     text.split(|it: char| !it.is_alphanumeric()).next().unwrap()
 }
 
-#[test]
-fn the_page_names_each_variant() {
+fn libraries() -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = [
-        "docs/errors.md",
-        "docs/host-errors.md",
-        "crates/wal/README.md",
-    ]
-    .map(|it| fs::read_to_string(root.join(it)).unwrap())
-    .join("\n");
-    let folders = [
-        "src",
-        "proto/src",
-        "crates/wal/src",
-        "crates/host/src",
-        "crates/http/src",
-    ];
-    let code = folders.map(|it| code(&root.join(it))).concat();
+    LIBRARIES.map(|it| code(&root.join(it))).concat()
+}
+
+/// Returns whether a clause of these comments and messages says what to do, or that no action is
+/// needed.
+fn has_remedy(text: &str) -> bool {
+    let words = text.split_whitespace();
+    let words = Vec::from_iter(words.filter(|it| !matches!(*it, "///" | "\\")));
+    let text = words.join(" ").to_lowercase();
+    let text = text.replace("; ", ". ").replace(", ", ". ");
+    text.split(". ").any(|clause| {
+        clause.starts_with("no action") || ADVICE.split(' ').any(|it| it == first_word(clause))
+    })
+}
+
+/// Returns the arm of a variant in the `match` with the messages of its enum, if there is one.
+fn arm(code: &str, name: &str, variant: &str) -> Option<String> {
+    let (_, start) = MATCHES.into_iter().find(|it| it.0 == name)?;
+    let (_, rest) = code.split_once(start).unwrap();
+    let (item, _) = rest.split_once("\n}\n").unwrap();
+    let patterns = item.split("Self::");
+    let mut patterns = patterns.skip_while(|it| first_word(it) != variant);
+    // Several variants can share an arm, and each text in it begins a sentence.
+    Some(patterns.find(|it| it.contains("=>"))?.replace('"', ". "))
+}
+
+#[test]
+fn each_variant_documents_its_cause_and_its_remedy() {
+    let code = libraries();
+    let parts = Vec::from_iter(code.split("\npub enum "));
     let (mut count, mut missing) = (0, Vec::new());
-    for item in code.split("\npub enum ").skip(1) {
+    for pair in parts.windows(2) {
+        let (header, item) = (pair[0].rsplit("\n\n").next().unwrap(), pair[1]);
         let name = first_word(item);
         if !name.ends_with("Error") && !OTHERS.split(' ').any(|it| it == name) {
             continue;
         }
-        let head = format!("| `{name}`");
-        let tables = page.split("\n\n").filter(|it| it.starts_with(&head));
-        let tables: String = tables.collect();
-        for line in item.lines().take_while(|it| *it != "}") {
+        // The comments and attributes since the end of the last variant.
+        let mut above = Vec::new();
+        for line in item.lines().skip(1).take_while(|it| *it != "}") {
             let variant = first_word(line.strip_prefix("    ").unwrap_or_default());
-            // The page explains `Halted` once for all errors.
-            if variant.is_empty() || variant == "Halted" {
-                continue;
-            }
-            count += 1;
-            let path = format!("`{name}::{variant}`");
-            if !page.contains(&path) && !tables.contains(&format!("`{variant}`")) {
-                missing.push(path);
+            if line == "    }," {
+                above.clear();
+            } else if variant.is_empty() {
+                above.push(line);
+            } else {
+                count += 1;
+                let text = above.join("\n");
+                above.clear();
+                if !text.starts_with("    /// ") {
+                    missing.push(format!("the cause of {name}::{variant}"));
+                }
+                // A transparent variant has the remedy of the error in it.
+                let is_explained = text.contains("#[error(transparent)]")
+                    || has_remedy(&text)
+                    || (ONE_REMEDY.contains(&name) && has_remedy(header))
+                    || arm(&code, name, variant).is_some_and(|it| has_remedy(&it));
+                if !is_explained {
+                    missing.push(format!("the remedy of {name}::{variant}"));
+                }
             }
         }
     }
-    assert!(count > 200, "the variants are found");
-    assert!(missing.is_empty(), "the pages of errors lack {missing:?}");
+    assert!(count > 300, "the variants are found");
+    assert!(missing.is_empty(), "the documentation lacks {missing:#?}");
+}
+
+#[test]
+fn a_cause_is_not_a_remedy() {
+    assert!(!has_remedy("/// The log cannot be read."));
+    assert!(!has_remedy(r#"#[error("read {0} is too late")]"#));
+    assert!(has_remedy("/// The disk is full.\n/// Free some space."));
+    assert!(has_remedy(r#"#[error("no leader is known; try again")]"#));
+}
+
+/// In the symptoms, quotation marks enclose messages of a host, and `…` stands for a variable part.
+#[test]
+fn the_symptoms_quote_real_messages_and_metrics() {
+    let page = include_str!("../docs/errors.md");
+    let (_, symptoms) = page.split_once("## Symptoms").unwrap();
+    let code = libraries();
+    let messages = Vec::from_iter(symptoms.split('"').skip(1).step_by(2));
+    assert!(messages.len() > 20, "the messages are found");
+    for part in messages.iter().flat_map(|it| it.split('…')) {
+        assert!(code.contains(part.trim()), "no message contains {part:?}");
+    }
+    for metric in symptoms.split('`').filter(|it| it.starts_with("almadia_")) {
+        assert!(code.contains(&format!("\"{metric}\"")), "{metric}");
+    }
 }
 
 #[test]

@@ -18,6 +18,10 @@ const CHECK_NODES: &str = "check that no messages of other groups arrive here, a
 /// [`Halted`] or [`CommitBeyondLog`](Self::CommitBeyondLog).
 ///
 /// Log the error, and continue. If [`into_reply`](Self::into_reply) returns a message, send it.
+///
+/// Some variants show that two nodes contradict each other. Then check the transport: no message of
+/// another group may arrive here. If it is correct, replace the node whose disk was emptied or
+/// restored from a copy.
 #[derive(Clone, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum StepError {
@@ -46,14 +50,14 @@ pub enum StepError {
         /// The kind of the message.
         kind: MessageKind,
     },
-    /// The message has no term, but its kind requires one.
+    /// The message has no term, but its kind requires one. Check the sender and the transport.
     #[error("{0} messages must have a term, but this one has none")]
     TermMissing(MessageKind),
-    /// The message has a term, but its kind does not allow one.
+    /// The message has a term, but its kind does not allow one. Check the sender and the transport.
     #[error("{0} messages must not have a term, but this one has one")]
     TermForbidden(MessageKind),
     /// A term or an index in the message is out of range, or a log entry has a later term than the
-    /// message itself.
+    /// message itself. Check the sender and the transport.
     #[error("the field {field} of the {kind} message is out of range")]
     OutOfRange {
         /// The kind of the message.
@@ -62,7 +66,7 @@ pub enum StepError {
         field: &'static str,
     },
     /// The entries of the message cannot follow the entry `prev_log`: their indexes have a gap, or
-    /// their terms decrease.
+    /// their terms decrease. Check the sender and the transport.
     #[error("the entries after {prev_log} are invalid: an index is missing, or a term decreases")]
     MalformedEntries {
         /// The entry that precedes the entries of the message.
@@ -70,8 +74,8 @@ pub enum StepError {
     },
     /// The leader has sent an entry that contradicts an entry that is committed on this node. A
     /// correct leader never does this. Either messages of two groups are mixed up, or a node has
-    /// lost its log. Only beside nodes of raft-rs or of almadia 0.1.1, it can also be a late
-    /// message of a replaced leader.
+    /// lost its log. In a group with nodes of raft-rs, it can also be a late message of a replaced
+    /// leader. Check the transport and the disks.
     #[error(
         "entry {entry} contradicts an entry that this node has committed (commit index {commit_index}); \
          {CHECK_NODES}"
@@ -89,6 +93,9 @@ pub enum StepError {
     /// The node remembers this loss while it runs. Until it has the entries again, it does not
     /// campaign, and votes only for a log that has them. Still replace the node, because it may
     /// have lost more than the leader has shown.
+    ///
+    /// A message of another group can cause this error too. In that case, correct the transport,
+    /// and restart this node, so that it votes again.
     #[error(
         "the leader has committed index {leader_commit}, but the log of this node ends at {last_log}: \
          its end was lost; send the reply in this error, and replace this node"
@@ -101,13 +108,16 @@ pub enum StepError {
         /// A rejection for the leader.
         reply: Box<Message>,
     },
-    /// The membership in the snapshot is inconsistent. The value is the reason.
+    /// The membership in the snapshot is inconsistent. The value is the reason. Check the sender
+    /// and the transport.
     #[error("the membership in the snapshot is inconsistent: {0}")]
     SnapshotMembership(MembershipError),
-    /// The membership in the snapshot does not contain this node.
+    /// The membership in the snapshot does not contain this node. Check the transport and the
+    /// disks.
     #[error("the membership in the snapshot does not contain this node; {CHECK_NODES}")]
     SnapshotWithoutThisNode,
-    /// A peer acknowledges an entry after the end of this leader's log.
+    /// A peer acknowledges an entry after the end of this leader's log. Check the transport and the
+    /// disks.
     #[error(
         "a peer acknowledges index {index}, but the leader's log ends at {last_index}; {CHECK_NODES}"
     )]
@@ -118,7 +128,8 @@ pub enum StepError {
         last_index: LogIndex,
     },
     /// Another node claims to be the leader of a term that already has a leader. The known leader
-    /// is this node, or a node from which this node has received messages.
+    /// is this node, or a node from which this node has received messages. Check the transport and
+    /// the disks.
     #[error("node {from} claims to lead term {term}, which has another leader; {CHECK_NODES}")]
     SecondLeader {
         /// The other node.
@@ -126,21 +137,24 @@ pub enum StepError {
         /// The term.
         term: Term,
     },
-    /// The message should contain forwarded proposals, but contains none.
+    /// The message should contain forwarded proposals, but contains none. Check the sender and the
+    /// transport.
     #[error("the message must contain a proposal, but contains none")]
     NoProposals,
-    /// This node has rejected the proposals that a peer has forwarded to it. The value is the
-    /// reason.
+    /// This node has rejected the proposals that a peer has forwarded to it. This is normal during
+    /// an election. If it lasts, see the contained error.
     #[error("this node has rejected the forwarded proposals: {0}")]
     Propose(ProposeError),
-    /// This node has rejected a read that a peer has forwarded to it. The value is the reason.
+    /// This node has rejected a read that a peer has forwarded to it. This is normal during an
+    /// election. If it lasts, see the contained error.
     #[error("this node has rejected the forwarded read: {0}")]
     Read(ReadError),
-    /// This node has rejected a leader transfer that a peer has forwarded to it. The value is the
-    /// reason.
+    /// This node has rejected a leader transfer that a peer has forwarded to it. This is normal
+    /// during an election. If it lasts, see the contained error.
     #[error("this node has rejected the forwarded leader transfer: {0}")]
     Transfer(TransferError),
-    /// A peer answers a heartbeat that this leader has never sent.
+    /// A peer answers a heartbeat that this leader has never sent. Check the transport and the
+    /// disks.
     #[error("node {from} answers a heartbeat that this leader has never sent; {CHECK_NODES}")]
     UnknownHeartbeat {
         /// The sender.

@@ -29,10 +29,15 @@ pub(crate) const OUTDATED: &str = "this directory is an old copy or the copy of 
     host with an empty directory, and keep the old one. Beside a running original, it also needs another name";
 
 /// Why a host cannot start, or why it cannot open a group.
+///
+/// If a remedy needs an empty directory, rename the old one and keep it. First check on another
+/// host that all groups have a leader, because this directory may have the last copy of some
+/// writes.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The directory of the host, or the file of a backup, cannot be used.
+    /// The directory of the host, or the file of a backup, cannot be used. Correct the path or its
+    /// permissions, or repair the disk. If the message names another remedy, follow that.
     #[error("cannot use {}: {error}", path.display())]
     Directory {
         /// The path of the directory or of the backup.
@@ -46,7 +51,8 @@ pub enum OpenError {
     InUse(PathBuf),
     /// The directory is an old copy, for example from a backup of the disk. It lacks votes or
     /// entries on which the other hosts rely. Or it is the copy of a host that still runs. So the
-    /// other hosts refuse connections from this host.
+    /// other hosts refuse connections from this host. Start the host with an empty directory, and
+    /// with another name if the original runs.
     #[error("directory {}: {OUTDATED}", .0.display())]
     Outdated(PathBuf),
     /// The directory belongs to a member with another name, so it may be a copy. The host has
@@ -71,6 +77,7 @@ pub enum OpenError {
     #[error(transparent)]
     Node(#[from] StartError),
     /// The state machine cannot be restored, for example because its last snapshot cannot be read.
+    /// See the contained error.
     #[error("the state machine cannot be restored: {0}")]
     State(#[source] ReplicaError),
     /// [`HostBuilder::restore`](crate::HostBuilder::restore) needs a new directory, but this one
@@ -97,7 +104,8 @@ pub enum OpenError {
     )]
     UnusableAddress(String),
     /// The election timeout is out of range, or `replace_after` is shorter than the election
-    /// timeout.
+    /// timeout. Choose an election timeout from 20 ms to 1 h, and a `replace_after` that is at
+    /// least as long.
     #[error(
         "the election timeout must be from 20 ms to 1 h, and `replace_after` must not be shorter"
     )]
@@ -122,32 +130,38 @@ pub enum OpenError {
     LaterLog(String),
     /// This replica has no valid identity. Either its directory names no cluster, or the replica is
     /// not a member of its cluster.
+    ///
+    /// With [`found`](crate::HostBuilder::found), check that the members contain this replica.
     #[error(
         "the directory does not belong to a cluster, or is damaged. Check its path. If the path is correct, start this host with an empty directory, and keep the old one"
     )]
     Identity,
-    /// The id of the group is 0. The host uses this id for its own data.
+    /// The id of the group is 0. The host uses this id for its own data. Use 2 or a greater number.
     #[error("the id of a group must be at least 2")]
     GroupId,
     /// [`Replicated::restore_group`](crate::Replicated::restore_group) needs a new group, but the
-    /// group with this id already has data.
+    /// group with this id already has data. The data can come from a restore that has failed after
+    /// it had stored the whole backup.
     #[error("group {0} already exists. Open it instead, or use another id")]
     GroupExists(u64),
     /// The cluster has several members, so
     /// [`Replicated::restore_group`](crate::Replicated::restore_group) is not allowed. The other
-    /// members would lack the restored data.
+    /// members would lack the restored data. Restore groups before other hosts join.
     #[error("a group can be restored only before other hosts join the cluster")]
     NotAlone,
     /// This host has already opened the group with this id.
     #[error("group {0} is already open. Clone its handle instead")]
     GroupInUse(u64),
-    /// The host has stopped, or was removed from its cluster.
+    /// The host has stopped, or was removed from its cluster. Check
+    /// [`Status::state`](crate::Status::state) for the reason.
     #[error("this host has stopped, or was removed from its cluster")]
     Stopped,
-    /// The host cannot listen on the configured address.
+    /// The host cannot listen on the configured address. Choose an address of this machine that no
+    /// other process uses.
     #[error("cannot listen on the address of this host: {0}")]
     Listen(#[source] io::Error),
-    /// A certificate or a key in the TLS settings cannot be used.
+    /// A certificate or a key in the TLS settings cannot be used. Correct the file that the error
+    /// names.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// Other machines can reach this address, but the host has no TLS settings. So these machines
@@ -156,7 +170,8 @@ pub enum OpenError {
         "other machines can reach {0}, but connections are not encrypted. Set up TLS, use a loopback address, or set `insecure` if you trust the network"
     )]
     Insecure(SocketAddr),
-    /// The operating system cannot provide the threads or the sockets that the host needs.
+    /// The operating system cannot provide the threads or the sockets that the host needs. Raise
+    /// the limits of the system for threads and open files.
     #[error("cannot start the threads of the host: {0}")]
     Threads(#[source] io::Error),
     /// The directory contains this snapshot, but no log. The host would begin without its data.
@@ -190,7 +205,8 @@ pub enum OpenError {
     #[error(transparent)]
     Recovery(recovery::RecoveryError),
     /// [`HostBuilder::cluster_restore`](crate::HostBuilder::cluster_restore) has begun in this
-    /// directory, but has not ended. The cluster would lack groups.
+    /// directory, but has not ended. The cluster would lack groups. To restore another backup, give
+    /// all hosts new directories.
     #[error("the restore into directory {} is incomplete. Repeat it with the same backup", .0.display())]
     IncompleteRestore(PathBuf),
     /// All addresses in [`Config::cluster`](crate::Config::cluster) are empty, perhaps because
@@ -206,7 +222,7 @@ pub enum OpenError {
     )]
     UnknownRelease(String),
     /// [`connect_with`](crate::HostBuilder::connect_with) does not fit the other settings, or its
-    /// Tokio runtime does not run. The text says what to do.
+    /// Tokio runtime does not run. Follow the advice in the message.
     #[error("the connector cannot be used: {0}")]
     Connector(String),
     /// The backup is that of an [inert](crate::Restore::inert) group. Only a placed group can stay
@@ -224,6 +240,9 @@ pub enum OpenError {
 }
 
 /// Why a write has no result.
+///
+/// Check [`may_be_applied`](Self::may_be_applied) before you retry. An error describes only its own
+/// call, so an earlier attempt that may have been applied stays in doubt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum WriteError {
@@ -237,14 +256,16 @@ pub enum WriteError {
     /// shedding](crate::Replicated::with_load_shedding) return this.
     #[error("not applied: too many writes are unfinished. Try again later")]
     Busy,
-    /// No member has the given name. Also returned if the member to remove is the last one.
+    /// No member has the given name, or that member does not vote, or is the last voter. Check the
+    /// names in the status.
     #[error(
         "not applied: this member does not exist, does not vote, or is the last voter. `status` lists the members"
     )]
     NoSuchMember,
     /// The new member in a call of
     /// [`Replicated::replace_member`](crate::Replicated::replace_member) is already a member. The
-    /// call would only remove the old one.
+    /// call would only remove the old one. Call `remove_member` or `demote_member` if you want
+    /// that.
     #[error("not applied: the new member is already a member. `status` lists the members")]
     AlreadyMember,
     /// The disk of this host is full, so the host accepts no writes.
@@ -256,21 +277,24 @@ pub enum WriteError {
         "the command may have been applied: the disk became full before the result arrived. Free some space"
     )]
     DiskHasFilled,
-    /// This host has stopped, or was removed from its cluster, before it had received the result.
+    /// This host has stopped or was removed from its cluster, or the group was closed, before the
+    /// result had arrived. Use another host.
     #[error(
         "the command may have been applied: this host has stopped, or was removed from its cluster, or the group is closed"
     )]
     Stopped,
-    /// The result of the command is lost or cannot be read. The command may have been applied.
+    /// The result of the command is lost, or has another type than expected. The command may have
+    /// been applied.
     #[error("the command may have been applied: its result is lost. Read the state to find out")]
     ResultLost,
-    /// A later call has reversed this change of the members before it was complete, or a placed
-    /// group still needs a replaced member.
+    /// A later call or a recovery has reversed this change of the members before it was complete,
+    /// or a placed group still needs a replaced member. Check the members in the status.
     #[error(
         "not applied: a later call has reversed this change of the members, or the replaced member stays beside the new one because a placed group needs both. `status` lists the members"
     )]
     Cancelled,
-    /// The cluster has no group with this id, or the id is that of the first group.
+    /// The cluster has no group with this id, or the id is that of the first group. Check the ids
+    /// that [`groups`](crate::Replicated::groups) returns.
     #[error(
         "not applied: this group does not exist, or is the first group. `groups` lists the other groups"
     )]
@@ -293,6 +317,11 @@ pub enum WriteError {
     )]
     HasPaused,
     /// The [timeout](crate::Replicated::with_timeout) of the call has passed.
+    ///
+    /// If the call had an idempotency key, retry it with
+    /// [`call_again`](crate::Replicated::call_again), within half of
+    /// [`keep_keys`](crate::HostBuilder::keep_keys). Otherwise retry it only if your state machine
+    /// skips duplicates.
     #[error(
         "the command may have been applied: the time limit has passed. `status` shows what the call waits for"
     )]
@@ -303,7 +332,11 @@ pub enum WriteError {
         "not applied: this host does not compare the replicas of this group. Remove the setting `on_divergence` on all hosts"
     )]
     NotCompared,
-    /// Without this member, a placed group could not have the replicas that its policy wants.
+    /// Without this member, a placed group could not have the replicas that its policy wants. The
+    /// group may also need this member to receive its replica from another removed one. In that
+    /// case, you can cancel the other removal.
+    ///
+    /// If the policy was raised during the call, this error comes after ten election timeouts.
     #[error(
         "not applied: a placed group needs more hosts than would remain. Add a member first, or lower the policy"
     )]
@@ -320,7 +353,8 @@ pub enum WriteError {
         "not applied: this host does not know at which address other hosts can reach it. Set `advertise`, or a `listen` that is no wildcard, restart it, and try again"
     )]
     NoAddress,
-    /// The placed group was deleted.
+    /// The placed group was deleted. The command may have been applied before that. Get a new
+    /// handle for a later group with the same name.
     #[error("the group was deleted. A new group with its name needs a new handle")]
     GroupDeleted,
     /// The group has had another leader or a split since the read that returned the
@@ -370,19 +404,23 @@ pub enum CallError {
     #[error(transparent)]
     Write(#[from] WriteError),
     /// The command cannot be encoded, or does not come back complete and equal when it is decoded.
+    /// Correct its serde attributes or its `PartialEq`, or keep it within the limit that the
+    /// message names.
     #[error("not applied: the command cannot be encoded and decoded again: {0}")]
     Command(String),
-    /// The idempotency key is empty, or has more than 1,024 bytes.
+    /// The idempotency key is empty, or has more than 1,024 bytes. Use another key.
     #[error("not applied: the key must have 1 to {MAX_KEY_BYTES} bytes")]
     Key,
     /// The command [needs](crate::Service::needs_version) this version, but the group has a lower
-    /// one.
+    /// one. Upgrade and start the members that
+    /// [`Notice::VersionWaits`](crate::Notice::VersionWaits) names. A member that has been down
+    /// since the creation of the group delays the version too.
     #[error(
         "not applied: the command needs version {0}. The group reaches it when all members run a program with this version, and its status names those that do not"
     )]
     NeedsVersion(u32),
     /// The command was applied, but its reply cannot be encoded or decoded, or was not kept for its
-    /// key.
+    /// key. Read the state to see the effect of the command.
     #[error("the command was applied, but there is no reply: {0}")]
     Reply(String),
     /// An earlier call with the same key has been applied, and had another command. This call has
@@ -392,19 +430,21 @@ pub enum CallError {
         "an earlier call with this key was applied, and had another command. Read the state to find out what it did, and send exactly the same command in each retry"
     )]
     OtherCommand,
-    /// The group has no room for a new idempotency key, because it must keep the earlier ones.
+    /// The group has no room for a new idempotency key, because it must keep the earlier ones. You
+    /// can also release keys early with [`call_releasable`](crate::Replicated::call_releasable).
     #[error(
         "not applied: the group has no room for a new key. Try again when earlier keys have expired, or raise `max_key_bytes`"
     )]
     TooManyKeys,
     /// A call with an idempotency key has come so late that the group may have forgotten another
-    /// attempt with this key. This attempt has no effect.
+    /// attempt with this key. This attempt has no effect. If this recurs, raise `keep_keys` and
+    /// `max_key_bytes`.
     #[error(
         "an earlier call may have been applied: the group may have forgotten its key. Read the state to find out, or raise `keep_keys`"
     )]
     KeyForgotten,
     /// The leader has failed to [evaluate](crate::Transactional::evaluate) a transaction, for this
-    /// reason.
+    /// reason. Remove the cause, and retry.
     #[error("not applied: the leader cannot evaluate the transaction: {0}")]
     Evaluation(String),
 }
@@ -426,7 +466,8 @@ impl CallError {
 }
 
 /// A read has no result: this host has stopped, was removed from its cluster, lacks the latest
-/// writes, or is the wrong host for the read.
+/// writes, or is the wrong host for the read. Use another host. [`leader`](Self::leader) can name
+/// one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 #[error("{cause}")]

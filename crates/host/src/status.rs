@@ -239,27 +239,32 @@ pub struct ReplicaStatus {
 #[serde(tag = "kind", content = "reason", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum State {
-    /// The host does not take part in a cluster yet, for this reason.
+    /// The host does not take part in a cluster yet, for this reason. Follow the advice in the
+    /// reason.
     Waiting(String),
-    /// The host takes part in its cluster.
+    /// The host takes part in its cluster. No action is needed.
     Running,
     /// The host was removed from its cluster, or another replica has taken its place. To use the
     /// host again, start it with an empty directory. If
     /// [`pending_changes`](Status::pending_changes) lists closed groups, these may still need the
     /// directory.
     Removed,
-    /// The directory of the host is an old copy, and lacks data on which the other hosts rely. Or a
-    /// recovery has excluded the host. To use the host again, start it with an empty directory.
-    /// Keep the old one, which can contain writes that the others lack.
+    /// The directory of the host is an old copy, and lacks data on which the other hosts rely. Or
+    /// it is the copy of a running host, or a recovery has fenced the host.
+    ///
+    /// To use the host again, start it with an empty directory, and with another name if the
+    /// original runs. Keep the old directory, which can contain writes that the others lack.
     Outdated,
-    /// The host has stopped, for this reason. Writes and reads return an error.
+    /// The host has stopped, for this reason. Writes and reads return an error. Remove the cause,
+    /// and start the host again.
     Failed(String),
     /// The group was closed or deleted, or the host was shut down. Writes and reads return an
-    /// error.
+    /// error. Open the group again, unless it is deleted.
     Closed,
     /// The replica applies no commands, for this reason: it [needs an
     /// upgrade](Problem::NeedsUpgrade), or has [diverged](Problem::Diverged). It still stores
-    /// entries and votes, but passes on its leadership. Writes and reads return an error.
+    /// entries and votes, but passes on its leadership. Writes and reads return an error. Follow
+    /// the remedy of that problem.
     Paused(String),
 }
 

@@ -17,45 +17,52 @@ pub struct Error {
     pub(crate) is_overloaded: bool,
 }
 
-/// The sort of an [`Error`].
+/// The sort of an [`Error`]. JSON has it in snake case, such as `not_found`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The request or a setting is wrong. Status 400.
+    /// The request or a setting is wrong. Status 400. Correct what the message names.
     Invalid,
-    /// The token is missing or wrong. Status 401.
+    /// The token is missing or wrong. Status 401. Send a token for this route.
     Unauthorized,
-    /// The program refuses this command or route, or the request comes from another site.
-    /// Status 403.
+    /// The program refuses this command or route, or the request comes from another site. Status
+    /// 403. Check what the program allows, and the origin of your page.
     Forbidden,
-    /// There is no such group or route. Status 404.
+    /// There is no such group or route. Status 404. Correct the path, or create the group.
     NotFound,
-    /// The route has no such method. Status 405.
+    /// The route has no such method. Status 405. Correct the method.
     WrongMethod,
-    /// The request has not arrived in time. Status 408.
+    /// The request has not arrived in time. Status 408. Send it again.
     TooSlow,
-    /// The cluster refuses the request in its current state. Status 409.
+    /// The cluster refuses the request in its current state. Status 409. Remove the cause that the
+    /// message names.
     Conflict,
-    /// The group may have forgotten the key of the command, so the retry was not sent. Status 410.
+    /// The group may have forgotten the idempotency key, so this attempt has no effect. Status 410.
+    /// Query whether an earlier attempt was applied.
     KeyForgotten,
-    /// The group has dropped events that follow the cursor. Status 410.
+    /// The group has dropped events that follow the cursor. Status 410. Read the state again, and
+    /// subscribe with its cursor.
     CursorTooOld,
-    /// The cursor belongs to another group, or to the time before a restore or a recovery.
-    /// Status 410.
+    /// The cursor belongs to another group, or to the time before a restore or a recovery. Status
+    /// 410. Read the state again, and subscribe with its cursor.
     OtherHistory,
-    /// The group has split after the cursor. Status 410.
+    /// The group has split after the cursor. Status 410. Read the states of both parts, and
+    /// subscribe with their cursors.
     Split,
-    /// The request is too large. Status 413.
+    /// The request is too large. Status 413. Split it, or raise the limits of the server.
     TooLarge,
-    /// The content type is neither JSON nor MessagePack. Status 415.
+    /// The content type is neither JSON nor MessagePack. Status 415. Set `Content-Type`.
     WrongFormat,
     /// A command without a key may have been applied, so a retry could apply it twice. Status 424,
-    /// because many clients and proxies repeat a request after a status from 500 on.
+    /// because many clients and proxies repeat a request after a status from 500 on. Query whether
+    /// it was applied, and send later commands with `Idempotency-Key`.
     OutcomeUnknown,
-    /// This host cannot serve the request now. Another host can, or a later attempt. Status 503.
+    /// This host cannot serve the request now. Status 503. Use another host, or try again later.
     Unavailable,
-    /// The service has failed, or a reply cannot be encoded or decoded. Status 500.
+    /// The service has failed, or a reply cannot be encoded or decoded. Status 500. A client also
+    /// reports an unknown kind in this way. Check the status of the host, and the types of the
+    /// client.
     #[serde(other)]
     Failed,
 }

@@ -11,7 +11,8 @@ use crate::escape::Escaped;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
-    /// This name is listed as lost, but no other member has it.
+    /// This name is listed as lost, but no other member has it. If the name is right, wait until
+    /// the remaining hosts have restored their snapshots.
     #[error("no other member is named {0:?}. Correct the list of lost hosts")]
     UnknownMember(String),
     /// The host with this name is listed as lost, but runs.

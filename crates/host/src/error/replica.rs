@@ -23,14 +23,15 @@ pub enum ReplicaError {
         "the snapshot has an unknown format. Use the release that has written it, or a later release"
     )]
     UnknownSnapshot,
-    /// The snapshot cannot be read.
+    /// The snapshot cannot be read. Repair the disk. If the file is damaged, start this host with
+    /// an empty directory while the other hosts are healthy, and keep the old one.
     #[error("the snapshot cannot be read: {0}")]
     Io(#[from] io::Error),
     /// The log cannot be read.
     #[error(transparent)]
     Log(#[from] StorageError),
     /// The disk fails or is full, so the state machine cannot apply commands or restore a snapshot
-    /// now.
+    /// now. Repair the disk of the state machine. A running host tries again by itself.
     #[error("the state machine cannot store its state: {0}")]
     Disk(#[source] io::Error),
     /// The data of the state machine does not match the log. It belongs to another host directory,

@@ -22,7 +22,8 @@ fn shown(name: &str) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum PlacementError {
-    /// The cluster does not use placement.
+    /// The cluster does not use placement. A host that has only just started or joined may not know
+    /// yet that it does. In that case, retry.
     #[error("placement is not enabled. Call `Placement::enable` first")]
     NotEnabled,
     /// A member does not understand a request of this host, because their releases differ.
@@ -41,13 +42,14 @@ pub enum PlacementError {
     /// The kind with this name has another type than the handle.
     #[error("the kind {0:?} has state machines of the type {1}. Use this type for the handle")]
     OtherType(String, &'static str),
-    /// The name of a group is empty, or has more than 255 bytes.
+    /// The name of a group is empty, or has more than 255 bytes. Choose another name.
     #[error("the name of a group must have 1 to {MAX_NAME_BYTES} bytes")]
     Name,
     /// A group with this name exists.
     #[error("the group {0:?} already exists. Get it with `Placement::group`, or use another name")]
     Exists(String),
-    /// The group with this name does not exist, or was deleted.
+    /// The group with this name does not exist, or was deleted. Check the name, or create the
+    /// group.
     #[error("the group {name:?} does not exist, or was deleted. `Placement::names` lists the groups", name = shown(.0))]
     NoSuchGroup(String),
     /// The policy has no replicas, or more than the cluster can store.
@@ -64,10 +66,12 @@ pub enum PlacementError {
     /// No host is in the zone that the policy names.
     #[error("no host is in the zone {name:?}. Correct the policy, or set `zone` on a host", name = shown(.0))]
     UnknownZone(String),
-    /// The member with this name cannot take part in the call, for this reason.
+    /// The member with this name cannot take part in the call, for this reason. Remove the cause,
+    /// and try again.
     #[error("the member {name:?} {1}. `Placement::report` shows the hosts and their replicas", name = shown(.0))]
     Member(String, &'static str),
-    /// The group with this name cannot take part in the call, for this reason.
+    /// The group with this name cannot take part in the call, for this reason. Remove the cause,
+    /// and try again.
     #[error("the group {0:?} {1}")]
     Group(String, &'static str),
     /// The group with this name cannot be recovered, because no replica is left.
@@ -75,7 +79,7 @@ pub enum PlacementError {
         "the group {0:?} has no data on a remaining host. If one of its hosts can be repaired, start it. Otherwise delete the group, and restore a backup"
     )]
     NoData(String),
-    /// A command of a split has more than 256 KiB.
+    /// A command of a split has more than 256 KiB. Make the command smaller.
     #[error("each command of a split can have at most {MAX_SPLIT_BYTES} bytes")]
     TooLarge,
     /// A split was given up, and neither of its commands was applied.
@@ -85,15 +89,18 @@ pub enum PlacementError {
     SplitAborted,
     /// A move got another target before it was complete, or the outcome of a split is unknown: its
     /// new group is gone, or a recovery has continued it without its parent. A host that catches up
-    /// from a snapshot of the catalog also returns this for a split that was given up.
+    /// from a snapshot of the catalog also returns this for a split that was given up. Check
+    /// [`Placement::report`](crate::Placement::report), and the state of a group that was being
+    /// split.
     #[error(
         "the move got another target, for example because a host was lost, or the outcome of the split is unknown. `Placement::report` shows the result"
     )]
     Superseded,
-    /// A value cannot be encoded or decoded, or the state machine has failed to answer.
+    /// A value cannot be encoded or decoded, or the state machine has failed to answer. Remove the
+    /// cause that the message names.
     #[error("the call has failed: {0}")]
     Machine(String),
-    /// A backup cannot be written or restored.
+    /// A backup cannot be written or restored. Remove the cause that the message names.
     #[error("cannot write or restore the backup: {0}")]
     Backup(String),
     /// This host takes no part in the catalog.
@@ -101,7 +108,9 @@ pub enum PlacementError {
         "this host has stopped, was removed, or cannot follow the catalog. Check its status, or use another host"
     )]
     Stopped,
-    /// The timeout of the handle has passed.
+    /// The timeout of the handle has passed. The call may have had an effect. Check
+    /// [`Placement::report`](crate::Placement::report), and the state of a group that was being
+    /// split.
     #[error(
         "the time limit has passed. `status` and `Placement::report` show what the call waits for"
     )]
@@ -111,10 +120,11 @@ pub enum PlacementError {
     #[error(transparent)]
     Recovery(RecoveryError),
     /// A [`Watch`](crate::Watch) of a group that is not placed, or a fenced split, cannot read its
-    /// replica.
+    /// replica. Use another host.
     #[error(transparent)]
     Read(ReadError),
-    /// The name belongs to a group that a restore has not completed.
+    /// The name belongs to a group that a restore has not completed. If no restore runs, resume or
+    /// abandon it.
     #[error(
         "the group {0:?} is being restored from a backup. Try again when the restore is complete"
     )]

@@ -15,7 +15,8 @@ use crate::status::problem::Label;
 #[non_exhaustive]
 pub enum Notice {
     /// This program drops or converts values that an older one has stored. That is right for a
-    /// removed field, and wrong for a forgotten alias. The notice stays until the host stops.
+    /// removed field. If the field was renamed, add its alias. The notice stays until the host
+    /// stops.
     #[non_exhaustive]
     Drops {
         /// The id of the first group in which the host has found such a value.
@@ -25,7 +26,7 @@ pub enum Notice {
         /// The place of this value in its command or state.
         path: String,
     },
-    /// This program ignores values that a newer one has written. It gets them after its upgrade.
+    /// This program ignores values that a newer one has written. Upgrade it, so that it gets them.
     /// The notice stays until the host stops.
     #[non_exhaustive]
     Ignores {
@@ -36,7 +37,8 @@ pub enum Notice {
         /// The place of this value in its command or state.
         path: String,
     },
-    /// The version of a service cannot rise yet.
+    /// The version of a service cannot rise yet. Upgrade, start or remove the named members, and
+    /// check their `hold_version`.
     #[non_exhaustive]
     VersionWaits {
         /// The kind of the placed groups. `None` for the group of this status.
@@ -45,7 +47,8 @@ pub enum Notice {
         /// [pin](crate::HostBuilder::hold_version) the version.
         members: Vec<String>,
     },
-    /// The host keeps entries beside its log, so that another program can apply them again.
+    /// The host keeps entries beside its log, so that another program can apply them again. Watch
+    /// their size until the upgrade is complete.
     #[non_exhaustive]
     KeepsEntries {
         /// The number of groups.
@@ -55,7 +58,8 @@ pub enum Notice {
     },
     /// A [recovery](crate::Placement::recover) has replaced the replica on this host, which may
     /// have acknowledged writes that the group now lacks. The notice stays until the host stops,
-    /// and the file until you delete it.
+    /// and the file until you delete it. Restore the file under another name, and compare it with
+    /// the group.
     #[non_exhaustive]
     WritesSetAside {
         /// The id of the group.
@@ -66,7 +70,8 @@ pub enum Notice {
         /// reads it, unless its name begins with `damaged`.
         file: String,
     },
-    /// The cluster does not use the stored formats of this release yet. See
+    /// The cluster does not use the stored formats of this release yet. To end the upgrade, run the
+    /// named members with this release and without
     /// [`compatible_with`](crate::HostBuilder::compatible_with).
     #[non_exhaustive]
     UpgradeWaits {
@@ -74,21 +79,23 @@ pub enum Notice {
         members: Vec<String>,
     },
     /// The leaders on this host ask a majority for each read, although it has
-    /// [`lease_reads`](crate::HostBuilder::lease_reads).
+    /// [`lease_reads`](crate::HostBuilder::lease_reads). Give all hosts the same `lease_reads` and
+    /// `election_timeout`.
     #[non_exhaustive]
     NoLeases {
         /// The members that lack this setting, or have a shorter election timeout.
         members: Vec<String>,
     },
     /// Other members have another [`election_timeout`](crate::HostBuilder::election_timeout). A
-    /// host with a shorter one can take working members for failed.
+    /// host with a shorter one can take working members for failed. Give all hosts the same value.
     #[non_exhaustive]
     ElectionTimeoutsDiffer {
         /// The members whose setting differs from that of this host.
         members: Vec<String>,
     },
     /// A member has failed repeatedly, so it gets no leaders until it has worked for some time. The
-    /// time doubles with each further failure.
+    /// time doubles with each further failure. Find the cause of its failures. The leaders return
+    /// by themselves.
     #[non_exhaustive]
     Probation {
         /// The name of the member, which can be this host.

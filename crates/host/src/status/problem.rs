@@ -14,6 +14,8 @@ use crate::escape::Escaper;
 /// A current problem of a host. The host continues, and the problem leaves the
 /// [status](crate::Status::problems) when its cause is gone. `Display` describes the problem, and
 /// [`remedy`](Self::remedy) says what to do.
+///
+/// A failed transfer or connection stays in the status for ten seconds after its last occurrence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[non_exhaustive]
@@ -36,7 +38,9 @@ pub enum Problem {
         /// The names of those that are placed, by their ids.
         group_names: BTreeMap<u64, String>,
     },
-    /// A state machine returns an error. The host tries again.
+    /// A state machine returns an error, all its evaluations of transactions fail, or the state of
+    /// a service cannot be encoded. The host tries again. You can correct the state of a service
+    /// with a command.
     #[non_exhaustive]
     Machine {
         /// The id of the group.
@@ -69,7 +73,7 @@ pub enum Problem {
         /// leader.
         members: Vec<String>,
     },
-    /// A group has stopped on this host.
+    /// A group on all hosts, or the catalog, has stopped on this host.
     #[non_exhaustive]
     GroupFailed {
         /// The id of the group.
@@ -124,8 +128,9 @@ pub enum Problem {
         /// The error of the resolver.
         error: String,
     },
-    /// The TLS handshake of a connection to another host has failed. Anyone can cause such a
-    /// failure of an incoming connection, so the host only logs that.
+    /// The TLS handshake of a connection with another host has failed. A port scanner can cause
+    /// this for an incoming connection. So an incoming one counts only while connections to another
+    /// host fail too.
     #[non_exhaustive]
     Tls {
         /// The address of the other host.
@@ -205,7 +210,9 @@ pub enum Problem {
     /// [`max_clock_offset`](crate::HostBuilder::max_clock_offset). Only hosts with a
     /// [`Service`](crate::Service) compare their clocks.
     Clock,
-    /// The [timer](crate::Service::next_timer) of a service does not work.
+    /// The [timer](crate::Service::next_timer) or the [uptime
+    /// timer](crate::Service::next_uptime_timer) of a service stays due, or its command cannot be
+    /// encoded.
     Timer {
         /// The id of the group.
         group: u64,
@@ -213,7 +220,7 @@ pub enum Problem {
         error: String,
     },
     /// The disk has less than [`min_free_bytes`](crate::HostBuilder::min_free_bytes), so the host
-    /// receives no further placed replicas.
+    /// receives no further placed replicas, and its own ones move away.
     DiskNearlyFull,
     /// A placed group has had no majority for [`repair_after`](crate::HostBuilder::repair_after),
     /// so it cannot be repaired.
@@ -448,7 +455,7 @@ pub enum Operation {
 pub enum Obstacle {
     /// No host with the name of the new member has asked to join.
     HostMissing,
-    /// The new member is receiving the data of the cluster.
+    /// The new member is receiving the data of the cluster. Wait until it has all data.
     CatchingUp,
     /// The member with this name has to be added first.
     Addition(String),
