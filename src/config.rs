@@ -320,8 +320,8 @@ impl Config {
     }
 }
 
-/// The error that [`ConfigBuilder::build`] returns for invalid settings. The error message names
-/// the setting that you must correct.
+/// The error that [`ConfigBuilder::build`] returns for invalid settings. Correct the setting that
+/// the error message names.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -492,12 +492,14 @@ impl ConfigBuilder {
         max_tail_bytes: u64,
         /// Sets the seed of all random choices. Default: 0.
         ///
-        /// Nodes can have the same value, because each node combines the seed with its id.
+        /// The nodes of a group can have the same value, because each node combines the seed with
+        /// its id. Give each group another seed, or nodes with the same id campaign at the same
+        /// time in all groups. [`multi`](crate::multi) does this for you.
         seed: u64,
         /// Sets whether this node is a witness, which stores no data. Default: false.
         ///
-        /// A node must have the same value at each start. Fewer than half of the voters can be
-        /// witnesses.
+        /// A node must have the same value at each start. Fewer than half of the voters should be
+        /// witnesses, so that every majority contains a node with data.
         witness: bool,
         /// Sets whether a node without a membership builds it from the changes in the log. Default:
         /// false.

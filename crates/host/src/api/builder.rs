@@ -69,10 +69,11 @@ impl Host {
 }
 
 impl HostBuilder {
-    /// Sets the address at which this host accepts connections from the other hosts. The host binds
-    /// the address immediately, but reports an error only in [`open`](Self::open).
+    /// Sets the address at which this host accepts connections from the other hosts. Default: none,
+    /// which is enough for a single host.
     ///
-    /// The host announces this address as you have written it, so a name stays a name.
+    /// The host binds the address immediately, but reports an error only in [`open`](Self::open).
+    /// It announces this address as you have written it, so a name stays a name.
     pub fn listen(mut self, address: impl ListenAddress) -> Self {
         self.settings.listening_name = address::name_in(&address);
         let listener = Some(TcpListener::bind(address));
@@ -103,7 +104,7 @@ impl HostBuilder {
     /// Makes a host with an empty directory wait for an existing cluster that it can join. It never
     /// forms a new cluster. The [list of addresses](Self::cluster) then needs only one host of that
     /// cluster. The list can even be empty if a host of the cluster [calls](Replicated::call_host)
-    /// this one.
+    /// this one. Default: disabled.
     pub fn join(mut self) -> Self {
         self.settings.only_joins = true;
         self
@@ -131,6 +132,8 @@ impl HostBuilder {
     /// `0.0.0.0`. Second, the [list of the cluster](Self::cluster) does not contain the address of
     /// this host. A host with [`connect_with`](Self::connect_with) always needs it. The host
     /// announces exactly this address, and refuses a wildcard such as `0.0.0.0`.
+    ///
+    /// Default: the address at which the host listens.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.settings.advertised = Some(address.into());
         self
@@ -138,14 +141,21 @@ impl HostBuilder {
 
     /// Sets how long a member must be silent before a new host with the same name replaces it. A
     /// host that has lost its directory counts as a new host. Default: 30 seconds.
+    ///
+    /// Use the same value on all hosts, and a longer one than a restart takes. It must be at least
+    /// as long as the election timeout.
     pub fn replace_after(mut self, replace_after: Duration) -> Self {
         self.settings.replace_after = replace_after;
         self
     }
 
     /// Sets how long the hosts wait for a message from the leader before they elect a new one. Each
-    /// host waits for a random time between this value and twice this value. The value must be the
-    /// same on all hosts, and much longer than a write to the disk takes. Default: 1 second.
+    /// host waits for a random time between this value and twice this value. Default: 1 second.
+    /// Range: 20 ms to 1 hour.
+    ///
+    /// Use the same value on all hosts, and a much longer one than a write to the disk or a round
+    /// trip takes. The host reports other values as
+    /// [`Notice::ElectionTimeoutsDiffer`](crate::Notice::ElectionTimeoutsDiffer).
     pub fn election_timeout(mut self, election_timeout: Duration) -> Self {
         self.settings.election_timeout = election_timeout;
         self
@@ -181,7 +191,8 @@ impl HostBuilder {
     ///
     /// The host replaces a damaged file by itself if it can, and reports
     /// [`Problem::DamagedFile`](crate::Problem::DamagedFile) until then. Each file counts as at
-    /// least 64 KiB, and one pass over all files as at least 64 MiB.
+    /// least 64 KiB, and one pass over all files as at least 64 MiB. With the default, a pass over
+    /// 10 GiB takes about three hours.
     pub fn scrub_bytes_per_second(mut self, bytes: u64) -> Self {
         self.settings.scrub_bytes_per_second = bytes;
         self
@@ -189,7 +200,7 @@ impl HostBuilder {
 
     /// Enables lease reads: the leader answers reads immediately, without asking the other hosts. A
     /// host uses no lease while another one lacks this setting or has a shorter election timeout,
-    /// and reports [`Notice::NoLeases`](crate::Notice::NoLeases).
+    /// and reports [`Notice::NoLeases`](crate::Notice::NoLeases). Default: disabled.
     ///
     /// Lease reads are safe only under two conditions. The clocks of all hosts must run at the same
     /// speed, to within 5 percent. And a running host must never be suspended, or moved to another
@@ -238,14 +249,14 @@ impl HostBuilder {
     /// a majority. So one wrong clock neither fires all timers nor stops them. Default: 1 second.
     ///
     /// The time never goes backwards. If the clocks of a majority were ahead, it stands still until
-    /// they have reached it again.
+    /// they have reached it again. Use the same value on all hosts.
     pub const fn max_clock_offset(mut self, offset: Duration) -> Self {
         self.settings.max_clock_offset = offset;
         self
     }
 
     /// Sets how long a group keeps the idempotency key of a [`call_once`](Replicated::call_once) of
-    /// this host. Default: 10 minutes.
+    /// this host. Use the same value on all hosts. Default: 10 minutes.
     ///
     /// The monotonic clock of the leader measures this time, so a wrong wall clock has no effect. A
     /// change of the leader can prolong it.
@@ -263,11 +274,11 @@ impl HostBuilder {
     /// Limits the memory of each group for the keys of [`call_once`](Replicated::call_once), in
     /// bytes. Default: 128 MiB. Minimum: 4 KiB.
     ///
-    /// Each key counts as 120 bytes, so the default holds 1.1 million. Replies can use what is left,
-    /// up to half of the memory. A key whose reply was dropped still prevents a second application.
-    /// A group that is full of keys refuses new ones with
+    /// Each key counts as 120 bytes, so the default holds 1.1 million. Replies can use what is
+    /// left, up to half of the memory. A key whose reply was dropped still prevents a second
+    /// application. A group that is full of keys refuses new ones with
     /// [`TooManyKeys`](crate::CallError::TooManyKeys), until others expire or are
-    /// [released](Replicated::call_releasable).
+    /// [released](Replicated::call_releasable). Use the same value on all hosts.
     pub fn max_key_bytes(mut self, bytes: u64) -> Self {
         self.settings.key_limits.max_bytes = bytes.max(4 << 10);
         self
@@ -409,12 +420,17 @@ impl HostBuilder {
     /// address at which the other hosts reach this host, and for both server and client use. `key`
     /// is the private key of this certificate. The hosts accept only certificates that `authority`
     /// has signed, and that name the address of their host. All files have the PEM format.
+    /// Default: no TLS. Set it on all hosts or on none.
     ///
     /// The host reads the files again every two seconds, so renewed certificates need no restart.
     /// It keeps a working certificate while other hosts would refuse the new one.
     /// [`Problem::Certificates`](crate::Problem::Certificates) reports this, a current certificate
     /// that they would refuse, and one with less than 14 days and less than a sixth of its lifetime
-    /// left.
+    /// left. This includes the intermediate certificates and the CA on which it depends.
+    ///
+    /// The files can be in UTF-8, or in UTF-16 with a byte-order mark. The key must have no
+    /// password, and must keep its line breaks. No error quotes these files, or a key that you have
+    /// given in place of a path.
     #[doc(alias = "ca", alias = "mtls")]
     pub fn tls(
         self,
@@ -452,7 +468,7 @@ impl HostBuilder {
     /// Allows the host to listen on an address that other machines can reach, even without
     /// [`tls`](Self::tls). Then every machine that can connect can read and change the data. Use
     /// this only in a network that you trust. The same applies to the streams of
-    /// [`connect_with`](Self::connect_with).
+    /// [`connect_with`](Self::connect_with). Default: disabled.
     pub fn insecure(mut self) -> Self {
         self.is_insecure = true;
         self

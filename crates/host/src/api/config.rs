@@ -19,6 +19,8 @@ use crate::settings::Divergence;
 /// `1.5 GB`. All fields are on one level, so a crate such as `envy` can read them from the
 /// environment. An unknown field is an error.
 ///
+/// In a duration, `m` means minutes. The unit `M` is refused, so write `months` if you mean them.
+///
 /// ```
 /// let config: almadia_host::Config = toml::from_str(
 ///     r#"

@@ -23,7 +23,7 @@ impl HostBuilder {
     /// running until the host has stopped. If `connect` fails, panics or hangs, the host reports
     /// [`Problem::Connector`](crate::Problem::Connector), and tries again.
     ///
-    /// `docs/streams.md` in the repository shows a host on the port of an HTTP server.
+    /// `almadia_http::share_port` uses this call to put a host on the port of an HTTP server.
     ///
     /// ```no_run
     /// # #[cfg(unix)]
