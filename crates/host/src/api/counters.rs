@@ -1,5 +1,5 @@
-//! The registration of the metrics that the parts of a host report. Their table in `METRICS.md`
-//! is also the source of their help texts.
+//! The registration of the metrics that the parts of a host report. The tables in `METRICS.md`
+//! are also the source of their help texts.
 
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 
