@@ -159,7 +159,7 @@ pub enum ReplayError {
     /// The recording cannot be read.
     #[error(transparent)]
     Recording(#[from] RecordingError),
-    /// The replay differs from the recording.
+    /// The replay differs from the recording. Replay it with the release that has written it.
     #[error("divergence at {0}")]
     Diverged(Box<Divergence>),
 }

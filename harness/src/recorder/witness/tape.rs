@@ -83,10 +83,10 @@ impl Default for Options {
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum TapeStopped {
-    /// The file could not be written.
+    /// The file could not be written. Free space, or repair the disk.
     #[error("the recording has stopped, because its file cannot be written: {0}")]
     Failed(Arc<io::Error>),
-    /// The recording reached [`Options::max_bytes`].
+    /// The recording reached [`Options::max_bytes`]. Raise that limit.
     #[error("the recording has stopped, because it has reached its max_bytes")]
     Full,
 }
