@@ -1,5 +1,11 @@
 #!/bin/sh
 # Replaces the outdated pods of kubernetes.yaml one at a time. Run only one copy of this script. After an interruption, run it again.
+#
+# It gives up after ten minutes without progress. Then remove the cause, and run it again:
+# - If a pod cannot start with a new image or setting, apply the old one.
+# - If a group has lost its majority, no pod can stop safely. Delete the pods that are down yourself.
+# - A group with one or two replicas needs each of them. Give it more replicas, or accept its outage and delete the pod yourself.
+# - If the removal of a host is unfinished, complete it.
 set -eu
 
 kube() { kubectl --namespace wallet "$@"; }

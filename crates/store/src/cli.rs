@@ -187,9 +187,21 @@ enum Command {
         overwrite: bool,
     },
     /// Write all keys and values into a file, or to the standard output.
+    ///
+    /// Clients can change keys meanwhile, so use `backup` for a consistent copy. An existing file
+    /// is replaced only by a complete export.
+    ///
+    /// A spreadsheet would run a text such as `=1+1`. So such a row of a table gets apostrophes,
+    /// and `quoted` in the column `encoding`, or is written in base64. `import` reverses this.
     Export(Transfer),
     /// Set all keys that a file contains. Files that a spreadsheet program has saved are also
     /// accepted.
+    ///
+    /// A table needs the columns `key` and `value`, in any order. A row has at most 16 MiB. If a
+    /// key occurs more than once, the last value counts, or the first with `--keep-existing`.
+    ///
+    /// At an invalid line, the import stops with its number, and has written the earlier lines.
+    /// After any other error, repeat the whole import.
     Import {
         #[command(flatten)]
         transfer: Transfer,

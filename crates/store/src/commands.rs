@@ -33,10 +33,16 @@ enum Command {
     Restore(Restore),
     /// Write a backup with the data of the stopped nodes of a cluster with format 1. Afterwards, use
     /// `restore`.
+    ///
+    /// The backup has each acknowledged write, the regions, and the last numbered write of each
+    /// client. It can also have a write whose client got no answer.
     #[cfg(feature = "format-1")]
     Convert(crate::format_1::Convert),
     /// Bring the data of the remaining nodes to this stopped node, after a majority was lost
     /// forever. If a node runs, prefer `cli recover`.
+    ///
+    /// The other remaining nodes then move their files to `replaced-...`, and join this one. A
+    /// region that no remaining node had received begins without data.
     Recover(Recover),
     /// Print the keys in the files of placed regions as JSON Lines, for `cli import` after a
     /// recovery.

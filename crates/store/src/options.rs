@@ -25,24 +25,24 @@ const MOVING_BYTES: u64 = 64 << 20;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The id of this node. The lowest id is 1.
+    /// The id of this node. The lowest id is 1. Keep it when the address or the directory changes.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) id: u64,
-    /// The directory for the data of this node.
+    /// The directory for the data of this node. Never use an old copy of it.
     #[arg(long)]
     pub(crate) data: PathBuf,
     /// The address at which this node accepts clients.
     #[arg(long, default_value = "127.0.0.1:7001")]
     pub(crate) listen: String,
     /// All nodes of the cluster, each as ID=HOST:PORT, separated by commas. The nodes reach each
-    /// other at these addresses.
+    /// other at these addresses. Once the cluster has formed, the list only serves to find nodes.
     #[arg(long, value_delimiter = ',', required = true, value_parser = parse_peer)]
     peers: Vec<(u64, String)>,
     /// The address at which this node accepts other nodes, if it differs from its address in
     /// `--peers`.
     #[arg(long)]
     listen_peers: Option<String>,
-    /// The name of the cluster.
+    /// The name of the cluster. It cannot change for a directory.
     #[arg(long, default_value = "almadia")]
     pub(crate) cluster: String,
     /// Join an existing cluster, as soon as this node is added there. Never form a new cluster.
@@ -75,7 +75,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", requires_all = ["tls_cert", "tls_key"])]
     tls_ca: Option<PathBuf>,
     /// Accept only clients that have a certificate from this authority (PEM). Use another authority
-    /// than for the nodes. Required if other machines can reach `--listen`.
+    /// than for the nodes. Required if other machines can reach `--listen`. During a rotation, the
+    /// file can contain both authorities.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_client_ca: Option<PathBuf>,
     /// Accept only clients that have a certificate. Without `--tls-client-ca`, it comes from the
@@ -86,7 +87,8 @@ pub(crate) struct Options {
     /// certificate. Each of them can read and change all data.
     #[arg(long)]
     pub(crate) insecure: bool,
-    /// Refuse writes while the disk has less free space than this, in bytes.
+    /// Refuse writes, except deletions, while the disk has less free space than this, in bytes. A
+    /// node receives placed regions only with further room for four times `--region-bytes`.
     #[arg(long, default_value_t = 64 << 20)]
     pub(crate) reserve_bytes: u64,
     #[command(flatten)]
@@ -119,7 +121,8 @@ pub(crate) struct AdminOptions {
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Placing {
     /// Turn placement on for good: keep each region on this number of nodes. The node that starts
-    /// last with this option sets it for the cluster. Default: every node has every region.
+    /// last with this option sets it for the cluster. A smaller cluster uses all its nodes.
+    /// Default: every node has every region.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     pub(crate) replicas: Option<u8>,
     /// With placement: split a region when its keys and values are larger than this. Minimum: 1024.

@@ -160,7 +160,8 @@ impl BackupFile {
     /// # Errors
     ///
     /// If the backup has no such group, if a file cannot be read or written, or if `path` has
-    /// other content than a backup of this group alone.
+    /// other content than a backup of only this group. A group that was created again or restored
+    /// counts as another one.
     pub fn extract(&self, id: u64, path: impl AsRef<Path>) -> Result<(), BackupError> {
         // Only the summary has these facts, and the extracted file has no summary.
         let group = self.summary().groups.iter().find(|it| it.id == id);

@@ -42,7 +42,12 @@ impl Admin {
     ///
     /// The backup shows one moment: if it contains a write, it contains every write to any group
     /// that had returned before this one began. The cluster continues to work. Writes wait while
-    /// the moment is chosen, usually for two round trips and at most for half a second.
+    /// the moment is chosen, usually for two round trips. The limit is half a second, and grows to
+    /// one second with a longer election timeout.
+    ///
+    /// The backup waits for an unavailable group for five election timeouts, or for 60 once it has
+    /// copied data. Even a partial one waits up to 600 election timeouts for running splits. New
+    /// splits wait for the backup at most as long, or for ten election timeouts if its host stops.
     ///
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -66,7 +71,7 @@ impl Admin {
 }
 
 impl<'a> ClusterBackup<'a> {
-    /// Leaves out the groups that are unavailable for five election timeouts. The
+    /// Leaves out the groups that stay [unavailable](Admin::backup). The
     /// [summary](BackupSummary::missing) names them. A backup without any group still fails.
     pub fn allow_partial(self) -> Self {
         Self {

@@ -82,7 +82,8 @@ impl HostBuilder {
 impl<'a> ClusterRestore<'a> {
     /// Adds the hosts with these names as voters. The restore begins when all have joined, or ten
     /// election timeouts after a majority has. The log and the status name the missing ones, which
-    /// can join later. After a wrong name, call [`Admin::remove_member`]. This host needs
+    /// can join later. After a wrong name, call [`Admin::remove_member`] on a host that has joined.
+    /// If there is none, first repeat the restore with the correct names. This host needs
     /// [`join`](HostBuilder::join), or another host in its [list](HostBuilder::cluster).
     pub fn members(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.members
@@ -125,6 +126,8 @@ impl<'a> ClusterRestore<'a> {
     ///
     /// If the backup is [partial](Self::accept_missing_groups), if this host lacks a kind, if its
     /// directory is not new, or if a listed host belongs to a cluster. Nothing has changed then.
+    /// The state machine `()` also refuses the data of another one.
+    ///
     /// After any other error, and after a crash, call this again with the same directory. The hosts
     /// that have joined can also [continue the restore](Admin::restore).
     pub fn open<M: Machine>(self, machine: M) -> Result<Replicated<M>, BackupError> {

@@ -24,7 +24,9 @@ impl Placement {
     /// recovery.** The group lacks these writes too. Each host [sets such a replica
     /// aside](crate::Notice::WritesSetAside). The group serves calls, and this call returns, only
     /// when the running members have confirmed the recovery, or after about two election timeouts.
-    /// A member that lags can still forward calls to the lost hosts.
+    /// A member that lags can still forward calls to the lost hosts. If the catalog loses its
+    /// leader meanwhile, the group waits three election timeouts, and this call then asks the
+    /// members itself.
     ///
     /// # Errors
     ///

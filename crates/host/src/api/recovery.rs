@@ -74,7 +74,8 @@ impl Admin {
     /// gone forever. This changes nothing.
     ///
     /// The call works on any running host, also on a learner, and needs no leader. It asks all
-    /// other hosts what they have stored.
+    /// other hosts what they have stored. A new host that still waits to join cannot make a plan.
+    /// Each lost host that drops packets delays the call by a few seconds.
     ///
     /// ```no_run
     /// # async fn recover(admin: almadia_host::Admin) -> Result<(), almadia_host::RecoveryError> {
@@ -109,6 +110,10 @@ impl Admin {
     /// Each affected group continues with its best copy. **Writes that only the lost hosts have
     /// stored are missing.** The lost hosts stop when they reach a remaining one. They stay members
     /// until you replace or remove them.
+    ///
+    /// If the first group continues on a learner, that host becomes a voter. If it continues on a
+    /// host that you were removing or replacing, remove that host again. A directory with a damaged
+    /// copy of a placed `DiskStateMachine` never gets that group again.
     ///
     /// Any remaining host can repeat the call, also after an error or a crash. If no group needs a
     /// recovery, it changes nothing.

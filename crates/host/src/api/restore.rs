@@ -177,7 +177,7 @@ impl<'a> Restore<'a> {
         self
     }
 
-    /// Leaves the groups alone that exist and are complete. Otherwise they are an error, unless
+    /// Skips the groups that exist and are complete. Otherwise they are an error, unless
     /// this call continues their restore.
     pub const fn skip_existing(mut self) -> Self {
         self.job.skips = true;

@@ -60,6 +60,8 @@ pub(super) enum Command {
     /// Compares the replicas of all groups of each host in --url
     Verify,
     /// Checks that each group keeps its majority without these members
+    ///
+    /// This takes no lock, so let only one operator or script stop hosts.
     CanStop {
         #[arg(required = true, value_delimiter = ',')]
         members: Vec<String>,
@@ -92,6 +94,10 @@ pub(super) enum Command {
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
     /// Writes a backup of all groups into a file on this machine, and checks it
+    ///
+    /// The file is replaced only by a complete backup. For a pipe, the backup is first stored and
+    /// checked in TMPDIR. Use `set -o pipefail` there, or the shell hides a failed backup. A
+    /// redirection of the shell protects no existing file, so use a new name each time.
     Backup {
         /// The file, a pipe, or - for the standard output
         file: PathBuf,
@@ -105,6 +111,9 @@ pub(super) enum Command {
     },
     /// Creates the placed groups of a backup in a running cluster, or continues this after an
     /// interruption
+    ///
+    /// The host first stores and checks the whole file in its TMPDIR. After this upload, it
+    /// continues even if you interrupt the command.
     Restore(Restore),
     /// Gives up all unfinished restores. The groups that are complete stay
     AbandonRestore,

@@ -1,7 +1,33 @@
 //! The JSON-RPC methods for operators, for example `cluster.add_node`.
 //!
 //! Owns their parameters and the form of their results. The module `database` carries out the
-//! methods.
+//! methods. Each name begins with `cluster.`:
+//!
+//! | method | parameters | result |
+//! |---|---|---|
+//! | `status` | | `nodes`, `regions`, and `placement` if it is on |
+//! | `health` | | `problems`, `ready`, `why_not_ready`, `has_quorum`, `disk_works`, `disk_free_bytes` |
+//! | `can_stop` | `nodes`: a list of ids | `safe`; `text` for people |
+//! | `members` | | `members`: by id, `peer`, `client`, `reachable`, `replica`, `votes` |
+//! | `add_node` | `node`; `peer`: its address, if it knows no other node | `regions`: a count |
+//! | `remove_node` | `node` | `regions` |
+//! | `replace_node` | `old`, `new`, `peer` | `regions` |
+//! | `transfer_leader` | `to`; `region` (default: all on that node) | `regions` |
+//! | `split` | `key`: the first key of the new region; `encoding` | `region`: its id |
+//! | `backup` | `stream` | `backup`: an id; `stream` |
+//! | `backup_part` | `backup`; `part`, from 1 | `data` in base64, empty at the end; `checksum` |
+//! | `end_backup` | `backup` | |
+//! | `verify` | `region` | `replicas`: each with `node`, and `checksum` or `error` |
+//! | `pause`, `resume` | | |
+//! | `set_balancing` | `on` | |
+//! | `plan_recovery` | `lost` | `text`, `plan`: null if only single regions can be recovered |
+//! | `recover` | `lost`, `empty`, `plan` | counts: `recovered`, `without_replica`; ranges: `lost`, `lost_base64` |
+//! | `abandon_restore` | | `abandoned`: the number of incomplete regions |
+//!
+//! The `checksum` of a part is the CRC-32 of all parts up to this one. With `"stream": true`, the
+//! parts together are the file for `restore`, and its point in time lies between the first and the
+//! last part. Otherwise the node first saves all data on its disk. The file then consists of the
+//! parts and the last `checksum`, in four little-endian bytes.
 
 mod status;
 
