@@ -34,6 +34,10 @@ use crate::service::{Served, Service};
 /// A [`Service`] keeps its events in an [`EventLog`]. Other state machines implement
 /// [`EventStore`]. Placed groups also need [`HostBuilder::feed`](crate::HostBuilder::feed).
 ///
+/// To add a feed to a running service, give the field `#[serde(default)]`, and set
+/// [`FIRST_VERSION`](Self::FIRST_VERSION) to the new version. Push events only if `context.version`
+/// has reached it.
+///
 /// ```
 /// use std::collections::BTreeSet;
 ///
@@ -103,7 +107,8 @@ pub trait Feed {
     ///
     /// A call that returns a cursor waits until the group has this version, because a subscriber
     /// would miss the changes before it. The default of 0 declares nothing. Such a call then waits
-    /// during each upgrade, for the version of the program.
+    /// during each upgrade, for the version of the program. So set it to 1 if the feed has always
+    /// existed. Running subscriptions do not wait.
     const FIRST_VERSION: u32 = 0;
 
     /// Returns the recent events.
@@ -125,6 +130,9 @@ pub trait Feed {
 ///
 /// They are part of the state. So store them in the transaction of their command, and include them
 /// in snapshots. Drop the oldest ones as you like, but always all events of a command together.
+///
+/// A [derived](crate::Replicated::derived_group) or [founded](crate::HostBuilder::found) group has
+/// other indexes than its source, so let it begin without events.
 pub trait EventStore<E> {
     /// Returns the index of the last event that was dropped, or zero if there is none. A subscriber
     /// that lacks this event gets [`FeedError::TooOld`](crate::FeedError::TooOld).

@@ -111,6 +111,11 @@ pub(crate) use self::streaming::{SnapshotPacer, pause_after};
 /// states on the hosts. So use ordered collections, and put random numbers into the command. A
 /// [`Service`](crate::Service) also receives a time, and needs no encoding.
 ///
+/// Old and new programs apply the same log during an upgrade. So never change the meaning of a
+/// command: add a new one, implement [`knows`](Self::knows), and send it only after all hosts are
+/// upgraded. The hosts also compare the bytes of the results. To change these bytes, set
+/// [`on_divergence`](crate::HostBuilder::on_divergence) to `Report` during the upgrade.
+///
 /// ```
 /// use std::io::{self, Read};
 ///
@@ -192,7 +197,8 @@ pub trait StateMachine: Send + Sync + 'static {
 }
 
 /// The state machine for a first group that only keeps the members, because all data is in other
-/// groups. It refuses the data of another state machine, which it would discard.
+/// groups. It refuses the data of another state machine, which it would discard. In a group other
+/// than the first one, it recognizes such data only by a snapshot.
 impl StateMachine for () {
     type Output = ();
 

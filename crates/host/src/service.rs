@@ -103,10 +103,20 @@ pub use self::uptime::Uptime;
 ///   collections, `flatten`, `tag` or `untagged`.
 ///
 /// A snapshot clones the state while commands wait, and another thread encodes the clone. So clones
-/// must not share memory that `apply` changes in place. Persistent collections make the clone free.
-/// The host also tries this soon after changes. It reports a state that [cannot be
+/// must not share memory that `apply` changes in place. Persistent collections make the clone free:
+/// `OrdMap` of the crate `imbl` even has the encoding of a `BTreeMap`.
+///
+/// The host tries a snapshot soon after changes. It reports a state that [cannot be
 /// saved](crate::Problem::Machine) or that [does not come back equal](crate::Problem::Encoding). A
 /// call whose command or reply does not come back equal returns an error.
+///
+/// A value with a NaN cannot be compared. These attributes of serde can change a value:
+///
+/// * With `skip` and its variants, a field gets its default. With `skip_serializing_if`, it does
+///   so even if the default differs from the omitted value.
+/// * With `untagged`, the first variant that fits replaces the sent one.
+/// * With `flatten` on an `Option`, `None` can become `Some` if all inner fields are optional.
+/// * With `with`, `from` or `into`, the value changes if the two directions do not match.
 ///
 /// # Upgrades
 ///
@@ -120,7 +130,7 @@ pub use self::uptime::Uptime;
 /// 3. In `apply`, use new fields and new behaviour only if [`Context::version`] is high enough.
 /// 4. List the fields that you have removed in [`REMOVED_FIELDS`](Self::REMOVED_FIELDS).
 ///
-/// `docs/upgrade-rules.md` in the repository lists each ordinary change.
+/// `docs/upgrades.md` in the repository lists each ordinary change.
 pub trait Service:
     Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
 {

@@ -43,6 +43,10 @@ const OVERLOAD_PAUSE: Duration = Duration::from_secs(1);
 
 /// A client of a cluster. It changes to another host by itself, and its clones share their
 /// connections. It needs the runtime of Tokio.
+///
+/// A host that forwards a call names the id of the leader in the header `Almadia-Leader`. The
+/// client then asks all its URLs for `/id` in the background, and sends further requests for that
+/// group to the leader. So expect its connections on each host.
 #[derive(Clone)]
 pub struct Client(Arc<Shared>);
 

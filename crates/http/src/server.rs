@@ -92,6 +92,12 @@ const STOP_DELAY: Duration = Duration::from_secs(5);
 type Wrapper = Box<dyn FnOnce(Router) -> Router + Send + Sync>;
 
 /// The routes of one host. Only the services that you name are reachable.
+///
+/// The server refuses a body whose content it would lose: an unknown field, a duplicate key of a
+/// map, or a number that does not fit. It rounds a float to its type. Inside `tag`, `untagged` and
+/// `flatten`, an alias looks like an unknown field, so the server decodes the body again to test
+/// it. It refuses a body with more than 32 different ones. Except in a GET, it also refuses unknown
+/// parameters.
 #[must_use = "nothing is served before `serve` or `router`"]
 pub struct Api<M> {
     host: Replicated<M>,
@@ -220,7 +226,7 @@ impl<M: Machine> Api<M> {
     /// query of another group into 503.
     ///
     /// Only groups of [`kind_with`](Self::kind_with) and [`service_with`](Self::service_with) then
-    /// accept commands.
+    /// accept commands. `/id` and `/openapi.json` still need a token from the files of the server.
     ///
     /// ```no_run
     /// # fn with(api: almadia_http::Api<()>) -> almadia_http::Api<()> {
@@ -238,6 +244,10 @@ impl<M: Machine> Api<M> {
 
     /// Lets callers create groups of a [kind](Self::kind) with `PUT /groups/{name}`. Use
     /// [`authorize`](Self::authorize) to choose which ones.
+    ///
+    /// The number of groups has no limit, so a public service should allow this only for known
+    /// users. A new name cannot contain `/`, `\` or a control character, because proxies change or
+    /// refuse such paths.
     pub fn creatable(mut self, kind: impl Into<String>, policy: Policy) -> Self {
         self.services.creatable.push((kind.into(), policy));
         self
@@ -368,6 +378,9 @@ impl<M: Machine> Api<M> {
     /// At SIGTERM, the host stops being ready, and serves for
     /// [`stop_delay`](ServerConfig::stop_delay). Then it finishes its calls, hands over its groups,
     /// and stops. With the default settings, this takes at most 27 seconds. SIGINT omits the delay.
+    ///
+    /// The running calls have [`Limits::timeout`] to finish, and the handover has ten seconds. The
+    /// host ignores SIGHUP.
     ///
     /// # Errors
     ///

@@ -28,6 +28,10 @@ const PROTOCOL: &str = "almadia";
 /// The server starts at once, before the host does. It ends when the host has stopped, or if you
 /// drop the builder.
 ///
+/// Pass the handle of the host to your routes afterwards, for example in a `OnceLock`, and answer
+/// 503 until then. A proxy between the hosts must forward upgrades, and each address must lead to
+/// exactly one host.
+///
 /// ```no_run
 /// use almadia_host::Host;
 /// use almadia_http::axum::{Router, routing::get};

@@ -35,6 +35,12 @@ use crate::service::{Served, Service, decode_reply};
 /// returns another fence. Compare whole fences, because a split can move a key to a group with a
 /// lower [term](Self::term).
 ///
+/// Keep one table of locks for all groups of the process, by key, and never evict a lock that
+/// contains a fence. A fence ends with a split, when another host leads, or when this one restarts.
+/// To free a key whose write has an unknown outcome, [request](crate::Placement::request_leader)
+/// another leader. That call only begins the change, so do not clear the lock when it returns, or
+/// at a [leadership event](crate::LeadershipEvents).
+///
 /// ```
 /// # use almadia_host::{Fence, Replicated, StateMachine, WriteError};
 /// # use tokio::sync::Mutex;

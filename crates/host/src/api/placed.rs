@@ -136,8 +136,8 @@ impl<M: Machine + Placeable> Placed<M> {
     ///
     /// # Errors
     ///
-    /// If the command is too large, the group is deleted, the disks of its hosts are full, or this
-    /// host stops. A result of more than 48 MiB is lost.
+    /// If the command is too large, the group is deleted, no majority of its hosts has free space,
+    /// or this host stops. A result of more than 48 MiB is lost.
     pub async fn write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
         self.write_bytes(command.into(), None).await
@@ -296,6 +296,9 @@ impl<M: Machine + Placeable> Placed<M> {
     /// [`ready`](Self::ready) waits for that.
     ///
     /// If two callers can split the same group, use [`split_fenced`](Self::split_fenced).
+    ///
+    /// The commands cannot refuse the split. So if their key is outside the bounds of the group,
+    /// they must leave all keys to one group, and give the other one empty bounds.
     ///
     /// The call waits for a current move. Once it has begun, the split continues even if you drop
     /// the future or if hosts stop.

@@ -44,7 +44,9 @@ pub enum FeedError {
         "this cursor belongs to another group, or to the time before a restore or a recovery. Read the state again, and continue with its cursor"
     )]
     OtherHistory,
-    /// The group has split after the cursor. Rarely, a split that was given up has this effect too.
+    /// The group has split after the cursor. The subscriber first gets the events before the split,
+    /// unless the leader has restarted or moved since, or the group has split again. Rarely, a
+    /// split that was given up has this effect too.
     #[error(
         "a split of the group has ended the feed of this cursor. Read the states of both parts, and continue with their cursors"
     )]
@@ -70,6 +72,9 @@ impl FeedError {
 ///
 /// It follows its group across moves and failovers. It fetches events only while you wait for them,
 /// so a slow subscriber delays no write, and keeps at most one batch in memory.
+///
+/// It waits silently while its group has no leader. To distinguish that from an idle group, call
+/// `cursor` on a handle of the group that has a timeout.
 #[must_use = "no event is fetched before `next`"]
 pub struct Subscription<M: Feed> {
     group: WatchedGroup<M>,

@@ -23,11 +23,17 @@ impl<M: Machine + Transactional> Placed<M> {
     /// pure reads. Under overload, only a handle [with a timeout](Self::with_timeout) lets the host
     /// drop the requests that would end too late.
     ///
+    /// A request can have 16 MiB, including 8 bytes for each key. A leader queues 64 MiB of
+    /// requests for a group, and further ones wait on the hosts of their callers.
+    ///
     /// # Errors
     ///
     /// [`CallError::Evaluation`] if `evaluate` fails or panics, [`WriteError::NeedsUpgrade`] before
     /// the cluster has ended its upgrade, and the errors of [`write`](Self::write).
     /// [`CallError::may_be_applied`] returns whether the transaction may have had an effect.
+    ///
+    /// A second call is a new request, so both can take effect. To retry safely, latch and store an
+    /// idempotency key of your own. Let it sort with its data, so that no split separates them.
     #[doc(alias = "transaction")]
     pub async fn execute(&self, request: M::Request) -> Result<M::Response, CallError> {
         let encoded = encode_request::<M>(&request).map_err(CallError::Command)?;

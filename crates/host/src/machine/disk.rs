@@ -19,7 +19,8 @@ use super::{
 ///
 /// With each transaction, the state machine also stores a position, which it receives from the
 /// host. After a restart, the host reads this position, and continues with the next command. So
-/// each command is applied only once, and the host keeps no copy of the state in memory.
+/// each command is applied only once, and the host keeps no copy of the state in memory. The
+/// position also names the cluster and the group, so the host refuses the data of another one.
 ///
 /// As in a [`StateMachine`], the effects of [`apply`](StateMachine::apply) must depend only on the
 /// state and the commands. All hosts must reach the same state and the same results.
@@ -137,7 +138,8 @@ pub trait DiskStateMachine: Send + Sync + 'static {
     /// snapshots with a tag, so that `restore` can distinguish them.
     ///
     /// The host drops the reader after `restore` has returned, so the reader can own the
-    /// checkpoint. The new group must continue to work after this group is removed.
+    /// checkpoint. At each start, remove the checkpoints that a crash has left behind. The new
+    /// group must continue to work after this group is removed.
     ///
     /// # Errors
     ///
@@ -152,7 +154,8 @@ pub trait DiskStateMachine: Send + Sync + 'static {
     ///
     /// This saves the space and the writes for that copy. But the reader stays open for the whole
     /// transfer, and for a minute after a broken connection. The host still uses a file if the
-    /// reader fails or stands still for 8 seconds.
+    /// reader fails or stands still for 8 seconds. The status of a stream shows no total size, and
+    /// the transfer begins again after a change of the leader.
     fn streams_snapshots(&self) -> bool {
         false
     }

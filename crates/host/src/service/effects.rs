@@ -24,6 +24,11 @@ use super::{Service, time_of};
 /// [`EffectRunner`](crate::EffectRunner) on the leader passes it to your handler, at least once,
 /// and applies the command that the handler returns.
 ///
+/// A retry can come after an idempotency key has expired, so let the receiver store the
+/// [ids](EffectId) that it has seen. To limit their number, let senders give up after some days,
+/// and drop the ids whose [time](EffectId::time) is much older. A sender that gives up does not
+/// know whether its effect has arrived, so it must ask the receiver before it undoes anything.
+///
 /// ```
 /// use std::collections::BTreeMap;
 ///
