@@ -24,11 +24,25 @@ fn lines_of_code(text: &str) -> usize {
 fn the_tutorial_shows_the_code_of_the_example() {
     let code = queue() + &read("examples/queue_2/queue.rs") + &read("examples/tests/queue.rs");
     let tutorial = read("../../docs/tutorial.md");
+    // A test of almadia-http checks the rest.
+    let (tutorial, _) = tutorial.split_once("\n## Wallets").unwrap();
     let blocks = tutorial.split("```rust\n").skip(1);
     let blocks: Vec<&str> = blocks.map(|it| it.split("```").next().unwrap()).collect();
     assert_eq!(blocks.len(), 6);
     for block in blocks {
         assert!(code.contains(block), "the example lacks this:\n{block}");
+    }
+}
+
+#[test]
+fn the_page_on_shards_shows_the_example_of_placement() {
+    let (code, page) = (
+        read("src/api/placement.rs"),
+        read("../../docs/placement.md"),
+    );
+    let (_, rest) = page.split_once("```rust,ignore\n").unwrap();
+    for line in rest.split("```").next().unwrap().lines() {
+        assert!(code.contains(line), "the example lacks this:\n{line}");
     }
 }
 

@@ -35,7 +35,8 @@ fn the_tutorial_shows_the_code_of_the_wallet() {
     let main = read("examples/wallet/main.rs");
     assert!(main.lines().count() <= 40);
     let code = main + &read("examples/wallet/wallet.rs") + &read("examples/wallet/tenants.rs");
-    let tutorial = read("../../docs/tutorial-wallet.md");
+    let tutorial = read("../../docs/tutorial.md");
+    let (_, tutorial) = tutorial.split_once("\n## Wallets").unwrap();
     let blocks = Vec::from_iter(tutorial.split("```rust\n").skip(1));
     assert_eq!(blocks.len(), 6);
     for block in blocks.iter().map(|it| it.split("```").next().unwrap()) {
