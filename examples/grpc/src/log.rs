@@ -196,7 +196,7 @@ impl<'a> Tables<'a> {
     }
 
     fn compact(&mut self, through: LogIndex) -> Result<()> {
-        let committed = HardState::decode(value(&self.values, "hard_state")?)?.commit_index;
+        let committed = HardState::decode(value(&self.values, "hard_state")?)?.committed();
         let index = through.min(snapshot_id(&self.values)?.index).min(committed);
         Ok(self.entries.retain_in(..index.0, |_, _| false)?)
     }

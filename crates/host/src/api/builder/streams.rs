@@ -44,6 +44,34 @@ impl HostBuilder {
     /// }
     /// # }
     /// ```
+    ///
+    /// # Security
+    ///
+    /// **With `insecure`, each client that reaches the acceptor can read and change all data.** It
+    /// can also choose addresses that `connect` receives. So on a public port, use `tls`, or
+    /// authenticate each caller before `accept`. HTTPS without client certificates does not do
+    /// that.
+    ///
+    /// With `tls`, the host runs mutual TLS inside each stream. Each address must then be `name` or
+    /// `name:port`, and the certificate of its host must be valid for `name`. Otherwise an address
+    /// can be any text, such as a path or a URL.
+    ///
+    /// # Limits
+    ///
+    /// * `connect` and the handshakes together have two seconds, or up to four with an election
+    ///   timeout above one second. The host then drops the future. It opens a new stream whenever
+    ///   one ends or fails.
+    /// * A host keeps several streams to each peer, so that heartbeats do not wait behind
+    ///   snapshots. If you multiplex them on one connection, give each its own flow control.
+    /// * A stream carries the same bytes as the built-in TCP, at the cost of further copies. So a
+    ///   `connect` that opens TCP connections works with hosts that `listen`.
+    /// * While the runtime is blocked, the host is cut off from its cluster. Restores, recoveries,
+    ///   backups and `find_cluster` block their thread, so call them in `spawn_blocking`. They fail
+    ///   if the runtime is blocked or `connect` panics.
+    /// * `restore` and `find_cluster` ask each address once, for two seconds. A host counts as
+    ///   absent if `connect` returns an error or takes longer, so **stop the old cluster before a
+    ///   restore**.
+    /// * An acceptor belongs to one builder. To start the host again, call this method again.
     #[doc(alias = "transport", alias = "connector")]
     #[must_use = "a host runs only after `open`"]
     pub fn connect_with<F, S>(
