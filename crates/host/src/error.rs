@@ -355,7 +355,9 @@ pub enum WriteError {
     NoAddress,
     /// The placed group was deleted. The command may have been applied before that. Get a new
     /// handle for a later group with the same name.
-    #[error("the group was deleted, and may have applied the command before. A new group with its name needs a new handle")]
+    #[error(
+        "the group was deleted, and may have applied the command before. A new group with its name needs a new handle"
+    )]
     GroupDeleted,
     /// The group has had another leader or a split since the read that returned the
     /// [`Fence`](crate::Fence), or that fence belongs to another group. No replica has applied the

@@ -551,7 +551,9 @@ impl Problem {
             Self::MemberDiffers { .. } => {
                 "Check the status of that member. Make `apply` depend only on the state and the command"
             }
-            Self::Timer { .. } => "Correct `next_timer`, `next_uptime_timer` or `apply` in a new version",
+            Self::Timer { .. } => {
+                "Correct `next_timer`, `next_uptime_timer` or `apply` in a new version"
+            }
             Self::Encoding { .. } => {
                 "Correct the serde attributes or `PartialEq` of the state before the next restart"
             }
