@@ -32,9 +32,8 @@ fn round<G: 'static>(
 }
 
 /// Runs groups on all hosts. The writers of each group are on its leader.
-pub(crate) fn serve_plain(builder: HostBuilder) -> Outcome {
+pub(crate) fn serve_plain(builder: HostBuilder, address: &str, me: Option<usize>) -> Outcome {
     let mut groups = vec![builder.open(LastValue::default())?];
-    let me = cluster.iter().position(|it| it == address);
     let me = me.ok_or("the address is not listed")?;
     for line in io::stdin().lines() {
         let line = line?;
@@ -73,11 +72,11 @@ fn create(placement: &Placement, count: usize) -> Outcome<Rc<[Placed<Served<Tena
 }
 
 /// Runs placed services. All writers are on the first host, which routes their writes.
-pub(crate) fn serve_placed(builder: HostBuilder) -> Outcome {
+pub(crate) fn serve_placed(builder: HostBuilder, is_first: bool) -> Outcome {
     let builder = builder.min_free_bytes(0);
     let builder = builder.kind("tenant", |_| Served::new(Tenant::default()));
     let host = builder.open(LastValue::default())?;
-    let (placement, is_first) = (host.placement(), address == cluster[0]);
+    let placement = host.placement();
     let (mut tenants, mut count) = (Rc::from([]), 0);
     for line in io::stdin().lines() {
         let line = line?;

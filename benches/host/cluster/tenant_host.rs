@@ -87,7 +87,7 @@ fn wait_for_replicas(placement: &Placement, count: usize) {
 ///   leader.
 /// * `spread N` lets 256 writers choose among the first N tenants at random, on the first host.
 /// * `first N` lets N writers write to the first group, on its leader.
-pub(crate) fn serve(builder: HostBuilder) -> Result<(), Box<dyn Error>> {
+pub(crate) fn serve(builder: HostBuilder, is_first: bool) -> Result<(), Box<dyn Error>> {
     let builder = builder.min_free_bytes(0);
     let builder = builder.kind("tenant", |_| Served::new(Tenant::default()));
     let host = builder.serve(Tenant::default())?;
@@ -123,7 +123,7 @@ pub(crate) fn serve(builder: HostBuilder) -> Result<(), Box<dyn Error>> {
                         tenant.call(Change::Use(NOTE)).await.expect("the host runs");
                     }
                 };
-                let count = if address == cluster[0] { 256 } else { 0 };
+                let count = if is_first { 256 } else { 0 };
                 answer = measure(writers::run((0..count).map(writer).collect()))?;
             }
             _ => {
