@@ -201,6 +201,9 @@ async fn a_log_that_ends_within_a_record_does_not_count() {
         "{error}"
     );
     old.check("123").await;
+    // A recycled file has old records after the end of the log.
+    fs::write(&log, [&bytes[..=last], &bytes[100..last]].concat()).unwrap();
+    old.check("13").await;
 }
 
 #[test]

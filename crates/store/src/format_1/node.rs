@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use almadia::{Entry, HardState, LogId, LogIndex, Snapshot};
 use almadia_proto::Decode as _;
+use bytes::Buf as _;
 use raft_engine::{Config, Engine, RecoveryMode};
 use serde::Deserialize;
 
@@ -78,23 +79,35 @@ impl Input {
     }
 }
 
-/// Returns whether opening the `copy` of a log has cut off more than the zeros of unused space.
-fn has_dropped_bytes(original: &Path, copy: &Path) -> io::Result<bool> {
+/// Returns whether a file of the log ends within a record. Opening the `copy` has cut off whatever
+/// follows the last whole one. After a crash, these are zeros, or the old bytes of a recycled file.
+fn ends_within_record(original: &Path, copy: &Path) -> io::Result<bool> {
     for file in fs::read_dir(original)? {
         let file = file?;
         // The log removes the files that it no longer needs.
         let Ok(kept) = fs::metadata(copy.join(file.file_name())) else {
             continue;
         };
-        let mut rest = BufReader::new(File::open(file.path())?);
+        let mut rest = File::open(file.path())?;
+        let left = rest.metadata()?.len().saturating_sub(kept.len());
         rest.seek(SeekFrom::Start(kept.len()))?;
-        for byte in rest.bytes() {
-            if byte? != 0 {
-                return Ok(true);
-            }
+        let mut header = Vec::new();
+        rest.take(16).read_to_end(&mut header)?;
+        if is_cut_record(&header, left) {
+            return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// A record begins with its length in seven big-endian bytes, its kind of compression in one, and
+/// the offset of its footer in eight. `left` is the number of bytes from there to the end of the file.
+fn is_cut_record(mut header: &[u8], left: u64) -> bool {
+    let (Ok(first), Ok(footer)) = (header.try_get_u64(), header.try_get_u64()) else {
+        return left > 0;
+    };
+    let length = first >> 8;
+    first as u8 <= 1 && (16..=length).contains(&footer) && (left + 1..1 << 32).contains(&length)
 }
 
 pub(super) struct Node {
@@ -102,7 +115,7 @@ pub(super) struct Node {
     log: Engine,
     pub(super) replicas: BTreeMap<RegionId, Replica>,
     was_empty: bool,
-    /// Whether the log ends within a record. A crash does that, but so does an incomplete copy.
+    /// Whether the log ends within a record. An incomplete copy can lack acknowledged entries.
     is_torn: bool,
 }
 
@@ -126,11 +139,11 @@ impl Node {
             was_empty: true,
             is_torn: false,
         };
-        node.is_torn = has_dropped_bytes(&input.path.join("log"), &copy.join("log"))?;
+        node.is_torn = ends_within_record(&input.path.join("log"), &copy.join("log"))?;
         if node.is_torn {
             eprintln!(
                 "the log of node {} ends within a record, so this node counts for no majority; copy its directory again, or after a \
-                 loss of power, start and stop it once with its old program",
+                 crash, start and stop it once with its old program",
                 node.id
             );
         }
