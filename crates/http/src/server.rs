@@ -279,7 +279,8 @@ impl<M: Machine> Api<M> {
 
     /// Replaces all routes by `answer`, for a program with a protocol of its own. It gets each request
     /// with its whole body, within the limits of the server. If the server has tokens, a request needs
-    /// that of a caller. `answer` has no time limit, and continues if its client disconnects.
+    /// that of a caller, also for your probes and metrics.
+    /// `answer` has no time limit, and continues if its client disconnects.
     ///
     /// When the server refuses a request with a valid head, for example at a limit, `describe` can
     /// return the response in the format of your protocol.
