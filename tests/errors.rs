@@ -137,6 +137,8 @@ fn the_symptoms_quote_real_messages_and_metrics() {
         assert!(code.contains(part.trim()), "no message contains {part:?}");
     }
     for metric in symptoms.split('`').filter(|it| it.starts_with("almadia_")) {
+        // The exporter adds this suffix to each counter.
+        let metric = metric.trim_end_matches("_total");
         assert!(code.contains(&format!("\"{metric}\"")), "{metric}");
     }
 }
