@@ -6,7 +6,6 @@
 //! possible, or the order of the search.
 
 use almadia::{Membership, Message, NodeId};
-use integer_encoding::VarInt as _;
 use rustc_hash::FxHashMap;
 
 use super::canonical::{self, Key};
@@ -83,15 +82,26 @@ impl Situation {
 }
 
 /// Writes a number with seven bits per byte. Most numbers are small and need only one byte.
-fn write_number(number: u32, bytes: &mut Vec<u8>) {
-    let mut buffer = [0; 5];
-    let length = number.encode_var(&mut buffer);
-    bytes.extend_from_slice(&buffer[..length]);
+/// With the crate `integer-encoding`, the whole search takes 13 % more instructions.
+fn write_number(mut number: u32, bytes: &mut Vec<u8>) {
+    while number >= 0x80 {
+        bytes.push((number & 0x7f) as u8 | 0x80);
+        number >>= 7;
+    }
+    bytes.push(number as u8);
 }
 
 fn read_number(bytes: &mut &[u8]) -> u32 {
-    let (number, length) = u32::decode_var(bytes).expect("`write_number` has written it");
-    *bytes = &bytes[length..];
+    let mut number = 0;
+    let mut shift = 0;
+    while let Some((&byte, rest)) = bytes.split_first() {
+        *bytes = rest;
+        number |= u32::from(byte & 0x7f) << shift;
+        shift += 7;
+        if byte < 0x80 {
+            break;
+        }
+    }
     number
 }
 
