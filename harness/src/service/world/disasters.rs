@@ -358,7 +358,11 @@ pub(super) fn wait_for_correction(world: &mut World<'_>) {
             "a diverged replica does not report it{}",
             checks::describe(world.view())
         );
-        world.write(at, FIRST, 0);
+        // Without a majority that has compared the same entries, a replica that differs from its
+        // leader only refuses its callers. Further entries must then come from another host.
+        let is_late = world.now() + 10 * SECOND > limit;
+        let caller = world.cluster.leader().filter(|_| is_late);
+        world.write(caller.unwrap_or(at), FIRST, 0);
         world.pass(SECOND / 4);
     }
 }
