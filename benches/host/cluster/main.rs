@@ -79,8 +79,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             .cluster(cluster);
         let me = cluster.iter().position(|it| it == address);
         match &**first {
-            "polling host" => return service::serve(directory, address, cluster, true),
-            "host" => return service::serve(directory, address, cluster, false),
+            "polling host" => return service::serve(builder.polling(true), address),
+            "host" => return service::serve(builder, address),
             "cost-placed" => return cost_host::serve_placed(builder, me == Some(0)),
             "cost-plain" => return cost_host::serve_plain(builder, address, me),
             "floor-host" => return floor_host::serve(directory, address, cluster),

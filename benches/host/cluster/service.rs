@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::Duration;
 
-use almadia_host::{Bytes, Command, Host, Replicated, StateMachine};
+use almadia_host::{Bytes, Command, HostBuilder, Replicated, StateMachine};
 
 use crate::processes::Load;
 use crate::writers;
@@ -46,17 +46,8 @@ impl StateMachine for Values {
 /// Answers each line of the input with one line. `lead BYTES` makes this host the leader, with so
 /// much ballast in its snapshots. `term` returns the term. `rate WRITES BYTES`
 /// and a [`Load`] return the latencies of one round.
-pub(crate) fn serve(
-    directory: &str,
-    address: &str,
-    cluster: &[String],
-    may_poll: bool,
-) -> Result<(), Box<dyn Error>> {
-    let host = Host::builder(directory)
-        .polling(may_poll)
-        .listen(address)
-        .cluster(cluster)
-        .open(Values::default())?;
+pub(crate) fn serve(builder: HostBuilder, address: &str) -> Result<(), Box<dyn Error>> {
+    let host = builder.open(Values::default())?;
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     let mut groups = vec![host.clone()];
     for line in io::stdin().lines() {

@@ -259,6 +259,20 @@ async fn an_own_protocol_has_any_path_and_time_but_refuses_other_sites() {
     let node = ["host: a", "accept-language: *", "sec-fetch-mode: cors"];
     assert_eq!(single.send("GET /ready", &node, "").await.status, 200);
 
+    let mut silent = tokio::net::TcpStream::connect(&single.address)
+        .await
+        .unwrap();
+    tokio::time::sleep(2 * limit).await;
+    let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+    tokio::io::AsyncWriteExt::write_all(&mut silent, request)
+        .await
+        .unwrap();
+    let mut status = [0; 12];
+    tokio::io::AsyncReadExt::read_exact(&mut silent, &mut status)
+        .await
+        .unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+
     let post = single.send("POST /rpc", &node[..2], "");
     assert_eq!(post.await.status, 200);
 

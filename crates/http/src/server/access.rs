@@ -154,7 +154,7 @@ impl Access {
 
     /// Lets web pages use these names and all IP addresses, and other programs any name.
     pub(super) fn with_names(mut self, names: Names) -> Self {
-        self.names = Some(names).filter(|_| self.rule != Rule::Tokens);
+        self.names = Some(names).filter(|_| !self.needs_tokens());
         self
     }
 
@@ -204,7 +204,7 @@ impl Access {
     }
 
     pub(super) fn is_caller(&self, token: Option<&str>) -> bool {
-        self.rule != Rule::Tokens || contains(&self.current_tokens(), &[CALLERS], token)
+        !self.needs_tokens() || contains(&self.current_tokens(), &[CALLERS], token)
     }
 
     pub(super) fn is_operator_or_monitor(&self, token: Option<&str>) -> bool {
@@ -233,7 +233,7 @@ impl Access {
             Role::Operator | Role::Monitor => true,
             Role::Probe if self.has_open_probes => false,
             Role::Caller | Role::Tenant | Role::Any | Role::Probe | Role::Open => {
-                self.rule == Rule::Tokens
+                self.needs_tokens()
             }
         };
         if !needs_token {

@@ -162,15 +162,11 @@ impl Shared {
                 }
                 evicted.set(seat.eviction.notified());
             }
-            // Most polls end here, without a look at the clock.
-            if seat.is_working() {
-                return Poll::Pending;
-            }
             loop {
-                let (is_full, now) = (|| self.room.available_permits() == 0, Instant::now());
-                match seat.deadline(limits, is_full, now) {
+                let is_full = || self.room.available_permits() == 0;
+                match seat.deadline(limits, is_full, Instant::now) {
                     None => return Poll::Pending,
-                    Some(deadline) if deadline <= now => return Poll::Ready(()),
+                    Some(deadline) if deadline <= Instant::now() => return Poll::Ready(()),
                     Some(deadline) if deadline < timer.deadline() || timer.is_elapsed() => {
                         timer.as_mut().reset(deadline);
                     }
@@ -193,7 +189,7 @@ impl Shared {
             (Some(refusal), _) => refusal,
             (None, Some(protocol)) => {
                 let request = request.map(Body::new);
-                own::answer((protocol, &self.gate), request, Some(peer), seat.is_spare).await
+                own::answer((protocol, &self.gate), request, Some(peer), Some(seat)).await
             }
             (None, None) => {
                 request.extensions_mut().insert(Arc::clone(seat));
@@ -217,6 +213,10 @@ impl Shared {
         own: (&Arc<Seat>, SocketAddr),
         mut ending: watch::Receiver<()>,
     ) {
+        // The clients of an own protocol may connect long before their first request.
+        if self.gate.own_protocol.is_some() && !own.0.is_spare {
+            own.0.end_response(Instant::now());
+        }
         let mut builder = http1::Builder::new();
         builder
             .half_close(self.gate.own_protocol.is_some())

@@ -61,11 +61,21 @@ impl Gate {
         role: Role,
         request: &Parts,
     ) -> Result<Option<watch::Receiver<()>>, Error> {
+        // The own server of a user has no seats.
+        let seat = request.extensions.get::<Arc<Seat>>();
+        self.enter_on(seat.map(Arc::as_ref), role, request)
+    }
+
+    /// Like [`enter`](Self::enter), for a request that does not carry its seat.
+    pub(super) fn enter_on(
+        &self,
+        seat: Option<&Seat>,
+        role: Role,
+        request: &Parts,
+    ) -> Result<Option<watch::Receiver<()>>, Error> {
         let is_plain = role == Role::Tenant && !self.has_tenants();
         let checked = if is_plain { Role::Caller } else { role };
         self.access.check(checked, request)?;
-        // The own server of a user has no seats.
-        let seat = request.extensions.get::<Arc<Seat>>();
         match role {
             Role::Operator | Role::Monitor | Role::Probe => {
                 seat.inspect(|it| it.favor());

@@ -12,8 +12,9 @@ use tokio::time::timeout;
 use super::access::Role;
 use super::body;
 use super::gate::{Gate, Protocol};
-use super::refusal::{Refusal, client_address, count_response};
+use super::refusal::{client_address, count_response};
 use super::routes::{Outcome, caught, failed};
+use super::seat::Seat;
 use super::tenants::Operation;
 use crate::error::Error;
 
@@ -60,14 +61,13 @@ pub(super) async fn answer(
     (protocol, gate): (&Protocol, &Gate),
     request: Request,
     from: Option<SocketAddr>,
-    is_spare: bool,
+    seat: Option<&Seat>,
 ) -> Response {
     let (head, body) = request.into_parts();
     let outcome = caught(async {
-        let _call = gate.enter(gate.role_of_protocol(), &head)?;
-        if is_spare {
-            return Err(Refusal::Connections.error());
-        }
+        let _call = gate.enter_on(seat, gate.role_of_protocol(), &head)?;
+        // A client may pass a large response into a slow pipe.
+        seat.inspect(|it| it.favor());
         let (bytes, _share) = body::receive(body, &gate.limits, Some(&gate.memory)).await?;
         Ok((protocol.answer)(head, bytes).await)
     });
@@ -86,6 +86,6 @@ pub(super) fn router_of(gate: Arc<Gate>) -> Router {
     Router::new().fallback(move |request: Request| async move {
         let protocol = gate.own_protocol.as_ref().expect("the caller has checked");
         let from = client_address(request.extensions());
-        answer((protocol, &gate), request, from, false).await
+        answer((protocol, &gate), request, from, None).await
     })
 }

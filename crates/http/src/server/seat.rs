@@ -27,7 +27,7 @@ struct State {
     since: Instant,
     /// The time since which the other side has accepted no byte.
     blocked_since: Option<Instant>,
-    /// Whether the last request is that of a probe or of an operator.
+    /// Whether the last request is that of a probe, of an operator, or of an own protocol.
     is_favored: bool,
     /// Whether the last response can have come before the end of its request.
     is_early: bool,
@@ -96,12 +96,6 @@ impl Seat {
         state.is_early || state.stage != Stage::Idle
     }
 
-    /// Returns whether a route has the request, so that no deadline applies.
-    pub(super) fn is_working(&self) -> bool {
-        let state = self.state.lock();
-        state.stage == Stage::Busy && state.blocked_since.is_none()
-    }
-
     pub(super) fn end_response(&self, now: Instant) {
         let mut state = self.state.lock();
         (state.stage, state.since) = (Stage::Idle, now);
@@ -114,12 +108,13 @@ impl Seat {
         !(state.is_favored && is_working) && now >= self.arrival + tenure
     }
 
-    /// Returns when to ask again. The connection has to end if that is not after `now`.
+    /// Returns when to ask again. The connection has to end if that is not after `now`. Most
+    /// calls need no look at the clock.
     pub(super) fn deadline(
         &self,
         limits: &Limits,
         is_full: impl Fn() -> bool,
-        now: Instant,
+        now: impl Fn() -> Instant,
     ) -> Option<Instant> {
         let state = self.state.lock();
         if let Some(since) = state.blocked_since {
@@ -133,8 +128,11 @@ impl Seat {
         match state.stage {
             Stage::Busy => None,
             Stage::Silent | Stage::Head => Some(soon),
-            Stage::Idle if now >= soon && is_full() => Some(now),
             Stage::Idle => {
+                let now = now();
+                if now >= soon && is_full() {
+                    return Some(now);
+                }
                 let next = if now < soon {
                     soon
                 } else {
@@ -156,7 +154,7 @@ mod tests {
         let mut now = seat.arrival;
         loop {
             let seconds = (now - seat.arrival).as_secs();
-            match seat.deadline(&Limits::default(), || seconds >= full_from, now)? {
+            match seat.deadline(&Limits::default(), || seconds >= full_from, || now)? {
                 next if next > now => now = next,
                 _ => return Some(seconds),
             }
