@@ -309,7 +309,8 @@ impl Engine {
     /// Passes the reply of a replica to the router. A result or an answer also frees the share of
     /// its call, even if the caller has left.
     fn receive_reply(&mut self, id: GroupId, relay: Relay) {
-        let start = self.storage.metadata.starts;
+        // The host's count of starts also rises when a group is opened again.
+        let start = self.placement.router.origin.start;
         let replies = relay.replies().filter(|(rpc_id, _)| rpc_id.start == start);
         (self.flow.admission).resolve(replies.map(|(rpc_id, reply)| (rpc_id.number, reply)));
         let key = if matches!(relay, Relay::Results(_)) {

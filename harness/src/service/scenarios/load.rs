@@ -88,6 +88,23 @@ pub(super) fn a_full_link_keeps_its_goodput(world: &mut World<'_>) {
     overload(with_limited_links(world), CAPACITY, Bottleneck::Link);
 }
 
+/// Opening a group again counts as a start, but the placed calls keep their number of it.
+pub(super) fn results_free_their_share_after_a_group_is_reopened(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    let config = &mut world.cluster.config;
+    (config.is_loaded, config.max_log_bytes) = (true, Some(256 << 20));
+    let mut callers = Callers::form(world, 1, MILLISECOND);
+    let group = callers.world.second_group();
+    for at in 0..3 {
+        callers.world.close_group(at, group, Some(0));
+        callers.world.wait_until_healthy();
+    }
+    assert_eq!(callers.world.totals().groups_reopened, 3);
+    let attempts = callers.run(200, 2 * SECOND);
+    callers.pass(SECOND);
+    callers.expect(median_millis(&attempts), ..=20, "ms for a write");
+}
+
 pub(super) fn busy_disks_keep_their_goodput(world: &mut World<'_>) {
     let callers = Callers::new(world);
     for machine in &callers.world.cluster.machines {

@@ -92,6 +92,7 @@ scenarios! {
     leaders::a_leader_whose_last_entry_reaches_no_successor_steps_down: Hosts(3), BOTH;
     leaders::a_lease_is_not_used_beside_shorter_timeouts: Hosts(3), BOTH;
     load::a_full_link_keeps_its_goodput: Load, MEMORY;
+    load::results_free_their_share_after_a_group_is_reopened: Load, MEMORY;
     load::busy_disks_keep_their_goodput: Load, MEMORY;
     load::slow_state_machines_keep_their_goodput: Load, MEMORY;
     load::writes_succeed_soon_after_an_outage: Load, MEMORY;
