@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use axum::http::header::{ACCEPT_LANGUAGE, AUTHORIZATION, HOST, ORIGIN};
@@ -66,6 +67,10 @@ pub(super) enum Rule {
     Local,
     Open,
 }
+
+// The function for the names only reads, so a panic in it leaves nothing half changed.
+impl UnwindSafe for Access {}
+impl RefUnwindSafe for Access {}
 
 impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
