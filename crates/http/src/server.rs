@@ -282,6 +282,9 @@ impl<M: Machine> Api<M> {
     /// that of a caller, also for your probes and metrics.
     /// `answer` has no time limit, and continues if its client disconnects.
     ///
+    /// A client that has sent no request yet, or that stops reading a response, counts as
+    /// [idle](Limits::idle_timeout).
+    ///
     /// When the server refuses a request with a valid head, for example at a limit, `describe` can
     /// return the response in the format of your protocol.
     ///

@@ -215,7 +215,7 @@ impl Shared {
     ) {
         // The clients of an own protocol may connect long before their first request.
         if self.gate.own_protocol.is_some() && !own.0.is_spare {
-            own.0.end_response(Instant::now());
+            own.0.allow_pauses();
         }
         let mut builder = http1::Builder::new();
         builder

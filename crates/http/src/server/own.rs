@@ -66,8 +66,6 @@ pub(super) async fn answer(
     let (head, body) = request.into_parts();
     let outcome = caught(async {
         let _call = gate.enter_on(seat, gate.role_of_protocol(), &head)?;
-        // A client may pass a large response into a slow pipe.
-        seat.inspect(|it| it.favor());
         let (bytes, _share) = body::receive(body, &gate.limits, Some(&gate.memory)).await?;
         Ok((protocol.answer)(head, bytes).await)
     });

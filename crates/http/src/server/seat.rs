@@ -27,8 +27,10 @@ struct State {
     since: Instant,
     /// The time since which the other side has accepted no byte.
     blocked_since: Option<Instant>,
-    /// Whether the last request is that of a probe, of an operator, or of an own protocol.
+    /// Whether the last request is that of a probe or of an operator.
     is_favored: bool,
+    /// Whether a client that reads nothing counts as idle.
+    may_pause: bool,
     /// Whether the last response can have come before the end of its request.
     is_early: bool,
 }
@@ -54,6 +56,7 @@ impl Seat {
                 since: now,
                 blocked_since: None,
                 is_favored: false,
+                may_pause: false,
                 is_early: false,
             }),
         }
@@ -80,6 +83,12 @@ impl Seat {
     pub(super) fn begin_request(&self) {
         let mut state = self.state.lock();
         (state.stage, state.is_favored) = (Stage::Busy, false);
+    }
+
+    /// Treats the connection as idle before its first request, and while its client reads nothing.
+    pub(super) fn allow_pauses(&self) {
+        let mut state = self.state.lock();
+        (state.stage, state.may_pause) = (Stage::Idle, true);
     }
 
     pub(super) fn favor(&self) {
@@ -117,30 +126,27 @@ impl Seat {
         now: impl Fn() -> Instant,
     ) -> Option<Instant> {
         let state = self.state.lock();
-        if let Some(since) = state.blocked_since {
-            // An operator can send a backup into a slow pipe.
-            return since.checked_add(match state.is_favored {
-                true => limits.idle_timeout,
-                false => limits.timeout,
-            });
-        }
-        let soon = state.since.checked_add(limits.timeout)?;
-        match state.stage {
-            Stage::Busy => None,
-            Stage::Silent | Stage::Head => Some(soon),
-            Stage::Idle => {
-                let now = now();
-                if now >= soon && is_full() {
-                    return Some(now);
-                }
-                let next = if now < soon {
-                    soon
-                } else {
-                    now + limits.timeout
-                };
-                let last = state.since.checked_add(limits.idle_timeout);
-                Some(last.map_or(next, |it| it.min(next)))
+        let while_idle = |since: Instant| {
+            let (soon, now) = (since.checked_add(limits.timeout)?, now());
+            if now >= soon && is_full() {
+                return Some(now);
             }
+            let next = if now < soon {
+                soon
+            } else {
+                now + limits.timeout
+            };
+            let last = since.checked_add(limits.idle_timeout);
+            Some(last.map_or(next, |it| it.min(next)))
+        };
+        match (state.blocked_since, state.stage) {
+            // An operator can send a backup into a slow pipe.
+            (Some(since), _) if state.is_favored => since.checked_add(limits.idle_timeout),
+            (Some(since), _) if state.may_pause => while_idle(since),
+            (Some(since), _) => since.checked_add(limits.timeout),
+            (None, Stage::Busy) => None,
+            (None, Stage::Silent | Stage::Head) => state.since.checked_add(limits.timeout),
+            (None, Stage::Idle) => while_idle(state.since),
         }
     }
 }
@@ -183,6 +189,17 @@ mod tests {
         seat.note_read(at(200));
         seat.note_read(at(205));
         assert_eq!(end(&seat, u64::MAX), Some(210));
+    }
+
+    #[test]
+    fn a_pause_ends_at_the_limit_of_connections() {
+        let start = Instant::now();
+        let seat = Seat::new(false, start);
+        seat.allow_pauses();
+        assert_eq!([end(&seat, 0), end(&seat, u64::MAX)], [Some(10), Some(620)]);
+        seat.begin_request();
+        seat.note_write(true, start + Duration::from_secs(5));
+        assert_eq!([end(&seat, 0), end(&seat, u64::MAX)], [Some(15), Some(625)]);
     }
 
     #[test]
