@@ -30,13 +30,13 @@ pub enum Duty {
     /// write and whose number is a multiple of four. But it still processes every `Ready` with
     /// committed entries.
     ProcessReady,
-    /// Process every `Ready` with committed entries. A machine that omits this duty ignores each
-    /// such `Ready` whose number is a multiple of four.
-    ProcessCommitted,
     /// Complete the write before it is acknowledged.
     AcknowledgeAfterWrite,
     /// Complete the write before `messages_after_persist` are sent.
     SendAfterWrite,
+    /// Process every `Ready` with committed entries. A machine that omits this duty ignores each
+    /// such `Ready` whose number is a multiple of four.
+    ProcessCommitted,
 }
 
 impl Duty {

@@ -23,48 +23,48 @@ pub struct Error {
 #[non_exhaustive]
 pub enum ErrorKind {
     /// The request or a setting is wrong. Status 400. Correct what the message names.
-    Invalid,
+    Invalid = 0,
     /// The token is missing or wrong. Status 401. Send a token for this route.
-    Unauthorized,
+    Unauthorized = 1,
     /// The program refuses this command or route, or the request comes from another site. Status
     /// 403. Check what the program allows, and the origin of your page.
-    Forbidden,
+    Forbidden = 2,
     /// There is no such group or route. Status 404. Correct the path, or create the group.
-    NotFound,
+    NotFound = 3,
     /// The route has no such method. Status 405. Correct the method.
-    WrongMethod,
+    WrongMethod = 4,
     /// The request has not arrived in time. Status 408. Send it again.
-    TooSlow,
+    TooSlow = 5,
     /// The cluster refuses the request in its current state. Status 409. Remove the cause that the
     /// message names.
-    Conflict,
+    Conflict = 6,
     /// The group may have forgotten the idempotency key, so this attempt has no effect. Status 410.
     /// Query whether an earlier attempt was applied.
-    KeyForgotten,
+    KeyForgotten = 7,
     /// The group has dropped events that follow the cursor. Status 410. Read the state again, and
     /// subscribe with its cursor.
-    CursorTooOld,
+    CursorTooOld = 12,
     /// The cursor belongs to another group, or to the time before a restore or a recovery. Status
     /// 410. Read the state again, and subscribe with its cursor.
-    OtherHistory,
+    OtherHistory = 13,
     /// The group has split after the cursor. Status 410. Read the states of both parts, and
     /// subscribe with their cursors.
-    Split,
+    Split = 14,
     /// The request is too large. Status 413. Split it, or raise the limits of the server.
-    TooLarge,
+    TooLarge = 8,
     /// The content type is neither JSON nor MessagePack. Status 415. Set `Content-Type`.
-    WrongFormat,
+    WrongFormat = 9,
     /// A command without a key may have been applied, so a retry could apply it twice. Status 424,
     /// because many clients and proxies repeat a request after a status from 500 on. Query whether
     /// it was applied, and send later commands with `Idempotency-Key`.
-    OutcomeUnknown,
+    OutcomeUnknown = 15,
     /// This host cannot serve the request now. Status 503. Use another host, or try again later.
-    Unavailable,
+    Unavailable = 10,
     /// The service has failed, or a reply cannot be encoded or decoded. Status 500. A client also
     /// reports an unknown kind in this way. Check the status of the host, and the types of the
     /// client.
     #[serde(other)]
-    Failed,
+    Failed = 11,
 }
 
 impl Error {
