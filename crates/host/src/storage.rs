@@ -122,6 +122,7 @@ struct WriteFailure {
 pub(crate) struct Storage {
     /// The data that this host stores about itself.
     pub(crate) metadata: HostMetadata,
+    start: u32,
     log: GroupLog<AnyFiles>,
     pub(crate) snapshots: Arc<Snapshots<AnyFiles>>,
     pub(crate) writer: Arc<LogWriter>,
@@ -192,6 +193,7 @@ impl Storage {
     ) -> Self {
         let size_bytes = log.size_bytes();
         Self {
+            start: metadata.starts,
             metadata,
             log: log.group(FIRST_GROUP),
             snapshots: Arc::new(snapshots.clone()),
@@ -321,6 +323,20 @@ impl Storage {
     pub(crate) fn store_metadata(&mut self, written: Written) {
         self.metadata.write(&mut self.batch);
         self.report(written);
+    }
+
+    /// Returns the number with which this process has started. It is durable, so no other process
+    /// of this host has it in the ids of its requests.
+    pub(crate) const fn start(&self) -> u32 {
+        self.start
+    }
+
+    /// Takes a new start number for a group that is opened again, and reports it as
+    /// [`Written::Start`] when it is durable. Until then, a crash would give the next process the
+    /// same number.
+    pub(crate) fn count_reopening(&mut self, id: GroupId) {
+        self.metadata.starts += 1;
+        self.store_metadata(Written::Start(id, self.metadata.starts));
     }
 
     /// Queues the known starts and last writes of the other hosts, for the job that closes the log.
@@ -693,5 +709,23 @@ impl Storage {
         let full = (self.state.is_disk_full || self.lacks_space()).then_some(Problem::DiskFull);
         let hanging = self.is_hanging().then_some(Problem::DiskHanging);
         errors.chain(full).chain(hanging)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use crate::log::GroupId;
+    use crate::testing::Parts;
+
+    #[test]
+    fn a_crash_during_a_reopening_does_not_repeat_the_start_of_a_process() {
+        let folder = TempDir::new().unwrap();
+        let mut crashing = Parts::new(&folder);
+        crashing.storage.count_reopening(GroupId(2));
+        let used = crashing.storage.start();
+        drop(crashing);
+        assert!(Parts::new(&folder).storage.start() > used);
     }
 }

@@ -112,13 +112,12 @@ impl AdmissionParts {
         }
     }
 
-    /// Notes the numbers of calls that have got replies, for `Engine::calls_finished`.
-    pub(super) fn resolve<'a>(&mut self, replies: impl Iterator<Item = (u64, Option<&'a Bytes>)>) {
-        self.resolved
-            .extend(replies.map(|(number, reply)| Resolved {
-                number,
-                reply_bytes: reply.map(|it| it.len() as u64),
-            }));
+    /// Notes the number of a call that has got its reply, for `Engine::calls_finished`.
+    pub(super) fn resolve(&mut self, number: u64, reply: Option<&Bytes>) {
+        self.resolved.push(Resolved {
+            number,
+            reply_bytes: reply.map(|it| it.len() as u64),
+        });
     }
 }
 

@@ -56,11 +56,11 @@ impl PlacementParts {
             catalog: CatalogCopy::new(storage, published),
             coordinator: Coordinator::default(),
             reconciler: Reconciler::default(),
-            router: Router::new(storage.me(), storage.metadata.starts),
+            router: Router::new(storage.me(), storage.start()),
             server: Server::default(),
             replies: Replies::default(),
             transactions: Transactions::new(storage.event_log.clone()),
-            collector: StatusCollector::new(storage.metadata.starts),
+            collector: StatusCollector::new(storage.start()),
             meter: Meter::new(),
             retirements: Retirements::default(),
             announcer: Announcer::default(),
@@ -309,16 +309,13 @@ impl Engine {
     /// Passes the reply of a replica to the router. A result or an answer also frees the share of
     /// its call, even if the caller has left.
     fn receive_reply(&mut self, id: GroupId, relay: Relay) {
-        // The host's count of starts also rises when a group is opened again.
-        let start = self.placement.router.origin.start;
-        let replies = relay.replies().filter(|(rpc_id, _)| rpc_id.start == start);
-        (self.flow.admission).resolve(replies.map(|(rpc_id, reply)| (rpc_id.number, reply)));
         let key = if matches!(relay, Relay::Results(_)) {
             StreamKey::Writes(Destination::Placed(id))
         } else {
             StreamKey::Reads(id)
         };
-        self.placement.router.receive(id, relay, self.groups.now());
+        let resolve = |number, reply: Option<&Bytes>| self.flow.admission.resolve(number, reply);
+        (self.placement.router).receive(id, relay, self.groups.now(), resolve);
         self.calls_finished(key);
     }
 

@@ -136,8 +136,9 @@ impl Engine {
             // This includes the writes whose callers have left.
             if let Some(group) = groups.get(key.group).filter(|it| it.key() == *key) {
                 let origin = group.applier.callers.origin;
-                let own = writes.iter().filter(|it| it.id.origin == origin);
-                (self.flow.admission).resolve(own.map(|it| (it.id.number, None)));
+                for write in writes.iter().filter(|it| it.id.origin == origin) {
+                    self.flow.admission.resolve(write.id.number, None);
+                }
                 let target = Some(*key).filter(|it| it.group != FIRST_GROUP);
                 own_writes = Some(StreamKey::Writes(Destination::Local(target)));
             }

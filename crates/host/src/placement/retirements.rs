@@ -128,10 +128,7 @@ impl Retirements {
         let requests = hosts
             .into_iter()
             .map(|it| (it, (id, catalog.catalog().index())));
-        // The number of this start of the host keeps the request ids apart from those of earlier
-        // processes.
-        self.calls
-            .begin(storage.metadata.starts, requests, (id, waiter));
+        self.calls.begin(storage.start(), requests, (id, waiter));
     }
 
     /// Returns whether a recovered group must not serve calls yet. The replicas that the recovery

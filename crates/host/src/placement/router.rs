@@ -18,6 +18,7 @@ use super::record::Record;
 use super::relay::{Outgoing, ReadRequest, Relay, RelayOutbox};
 use super::request::AnswerSender;
 use crate::clock::Tick;
+use crate::cluster::scatter_gather::RpcId;
 use crate::error::WriteError;
 use crate::flow::{GroupState, Priority, Sender};
 use crate::group::{GroupsView, Writes};
@@ -276,34 +277,40 @@ impl Router {
     }
 
     /// Passes a message from a replica to the route of its group: news about the leader, results of
-    /// writes, or answers to reads.
-    pub(crate) fn receive(&mut self, id: GroupId, relay: Relay, now: Tick) {
+    /// writes, or answers to reads. `on_reply` gets the number and the reply of each call for which
+    /// the message ends the wait, even if the caller has left.
+    pub(crate) fn receive(
+        &mut self,
+        id: GroupId,
+        mut relay: Relay,
+        now: Tick,
+        mut on_reply: impl FnMut(u64, Option<&Bytes>),
+    ) {
+        // An earlier process of this host has used the same numbers.
+        let is_own = |rpc_id: &RpcId| rpc_id.start == self.origin.start;
+        if let Relay::Results(results) = &mut relay {
+            results.retain(|(rpc_id, _)| is_own(rpc_id));
+        } else if relay.replies().any(|(rpc_id, _)| !is_own(&rpc_id)) {
+            return;
+        }
+        for (rpc_id, reply) in relay.replies() {
+            on_reply(rpc_id.number, reply);
+        }
         let Some(route) = self.routes.get_mut(&id) else {
             return;
         };
-        let start = self.origin.start;
         match relay {
             Relay::Leads(replica) => route.follow(replica, now),
             Relay::Dropped(replica) => drop(route.leader.take_if(|it| *it == replica)),
-            // An earlier process of this host has used the same numbers.
             Relay::Results(results) => {
-                let own = results
-                    .into_iter()
-                    .filter(|(rpc_id, _)| rpc_id.start == start);
-                route.finish(
-                    own.map(|(rpc_id, result)| (rpc_id.number, result)),
-                    &mut self.finished,
-                );
+                let numbered = (results.into_iter()).map(|(id, result)| (id.number, result));
+                route.finish(numbered, &mut self.finished);
             }
-            Relay::Answer(rpc_id, answer) if rpc_id.start == start => {
-                route.answer(ReadNumber(rpc_id.number), answer)
-            }
-            Relay::LongPolling(replica, rpc_id) if rpc_id.start == start => {
+            Relay::Answer(rpc_id, answer) => route.answer(ReadNumber(rpc_id.number), answer),
+            Relay::LongPolling(replica, rpc_id) => {
                 route.begin_long_poll(replica, ReadNumber(rpc_id.number), now)
             }
-            Relay::Answer(..)
-            | Relay::LongPolling(..)
-            | Relay::Cancel(_)
+            Relay::Cancel(_)
             | Relay::Describe(_)
             | Relay::Retire(..)
             | Relay::Retired(_)

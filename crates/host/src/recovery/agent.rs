@@ -140,7 +140,7 @@ impl Agent {
         let requests = requests
             .into_iter()
             .map(|it| (it.to, (it.member, it.request)));
-        self.calls.begin(storage.metadata.starts, requests, caller);
+        self.calls.begin(storage.start(), requests, caller);
         while let Some((to, rpc_id, (member, request))) = self.calls.next_request() {
             match to.non_zero() {
                 Some(peer) if to != storage.me() => {

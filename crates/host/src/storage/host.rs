@@ -73,8 +73,8 @@ impl RestoreStage {
 pub(crate) struct HostMetadata {
     pub(crate) identity: Identity,
     /// How often a host was started with this directory, or has opened a group again. Writes and
-    /// reads contain this number.
-    pub(crate) starts: u32,
+    /// reads contain this number, but only after it is durable.
+    pub(super) starts: u32,
     /// Whether the host has formed a cluster with only itself, because it had no list of hosts.
     #[serde(default)]
     pub(crate) is_alone: bool,

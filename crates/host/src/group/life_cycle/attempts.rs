@@ -84,9 +84,7 @@ pub(super) struct Attempts {
     /// The number of refused openings whose state machines jobs are dropping, and the callers of
     /// `close` that wait for this.
     refusing: SortedMap<GroupId, (usize, Vec<Waiter>)>,
-    /// The number of the start of this process, and the groups that were open in it. A recovery can
-    /// bring a deleted one back.
-    start: u32,
+    /// The groups that were open in this process. A recovery can bring a deleted one back.
     used: IdSet,
     /// The members with which the last group was opened. Most groups have the same ones.
     first_members: Arc<Members>,
@@ -103,7 +101,6 @@ impl Attempts {
             deferred: SortedMap::new(),
             has_begun: false,
             refusing: SortedMap::new(),
-            start: storage.metadata.starts,
             used: IdSet::default(),
             first_members: Arc::default(),
             group_file: Arc::new(GroupFile::new(
@@ -260,7 +257,7 @@ impl LifeCycle {
     /// which are its first voters.
     fn first_opener(&self, plan: &Plan, storage: &Storage, random: &mut Random) -> Opener {
         let group = FIRST_GROUP;
-        let start = storage.metadata.starts;
+        let start = storage.start();
         let members = Members::new(plan);
         let key = ReplicaKey { group, start };
         let first = (StateSource::Empty, plan.conf_state(), Arc::new(members));
@@ -448,13 +445,12 @@ impl LifeCycle {
         let was_open = self.attempts.used.contains(id);
         planted!(NumbersReused => let was_open = false);
         if !was_open {
-            return self.find_voters(id, self.attempts.start, groups, storage);
+            return self.find_voters(id, storage.start(), groups, storage);
         }
         // The new run counts its writes and reads from zero. Without a new start, they would get
         // the results of the old ones. This write also ends only after all writes of the old run.
-        storage.metadata.starts += 1;
         // When the new number is durable, the engine calls `find_voters` with it.
-        storage.store_metadata(Written::Start(id, storage.metadata.starts));
+        storage.count_reopening(id);
     }
 
     /// Continues to open a group as soon as its start number is durable. Takes the initial voters
