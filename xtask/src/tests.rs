@@ -13,12 +13,16 @@ use std::time::{Duration, Instant};
 
 use crate::step;
 
-/// The modules that are not run. They read the sources, need files outside the copy, test no rule
-/// of the core, or slowly repeat other tests.
-const SKIPPED: [&str; 10] = [
+/// The beginnings of the tests that are not run. They read the sources, need files outside the
+/// copy, test no rule of the core, or slowly repeat other tests.
+const SKIPPED: &[&str] = &[
     "examples::",
     "architecture::",
     "compatibility::",
+    "duties::",
+    "wording::",
+    "host_",
+    "service::",
     "scenarios::table::",
     "recorder::sources::",
     "scripts::",

@@ -1,11 +1,12 @@
 //! What a write costs on three hosts that are processes of this machine, and on three servers of
 //! etcd.
 //!
-//! `cargo bench -p almadia-host --bench cluster [-- NAMES...]`. Each write is durable on two of the
-//! three disks. The writers are in the processes that lead, because a host is a library. The
-//! clients of etcd speak gRPC with its leader. Both keep the last value of 10,000 keys: the hosts
-//! in memory, and etcd in its database on the disk. If the program `etcd` is not installed, only
-//! the hosts are measured.
+//! `cargo bench -p almadia-host-bench --bench cluster [-- NAMES...]`.
+//!
+//! Each write is durable on two of the three disks. The writers are in the processes that lead,
+//! because a host is a library. The clients of etcd speak gRPC with its leader. Both keep the last
+//! value of 10,000 keys: the hosts in memory, and etcd in its database on the disk. If the program
+//! `etcd` is not installed, only the hosts are measured.
 //!
 //! Without names, it runs `writers`, `services`, `groups` and `idle`. `openraft`, `rates`,
 //! `snapshots`, `state`, `many`, `busy`, `floor`, `servers`, `overload`, `tenants`, `placement` and
