@@ -1,5 +1,5 @@
-//! One node of openraft. `cargo bench -p almadia-host --bench cluster -- openraft` builds this
-//! program, and starts it three times.
+//! One node of openraft. `cargo bench -p almadia-host-bench --bench cluster -- openraft` builds
+//! this program, and starts it three times.
 //!
 //! It has the arguments, the input and the output of a host of that benchmark. openraft itself
 //! joins the writes that wait into batches, and sends them as a stream. The first argument can
@@ -107,7 +107,7 @@ async fn measure(id: u64, raft: &Raft, line: &str) -> Result<writers::Latencies,
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().collect();
     let [_, tuning, directory, address, cluster @ ..] = &*arguments else {
-        return Err("run `cargo bench -p almadia-host --bench cluster -- openraft`".into());
+        return Err("run `cargo bench -p almadia-host-bench --bench cluster -- openraft`".into());
     };
     let mut runtime = match tuning.contains("threads") {
         true => tokio::runtime::Builder::new_multi_thread(),
