@@ -130,3 +130,22 @@ fn nodes_share_the_memory_of_their_output() {
 fn a_node_stays_small() {
     assert!(size_of::<almadia::RawNode<almadia::MemStorage>>() <= 872);
 }
+
+#[test]
+fn a_leader_that_shrinks_frees_its_windows() {
+    let freed = |voters| {
+        let mut node = open(settings(1), disk(voters, &[]));
+        elect(&mut node);
+        for last in [1, 4, 7] {
+            while node.last_log().index.0 < last {
+                propose(&mut node, "x");
+                settle(&mut node);
+            }
+            for peer in 2..=voters {
+                tell(&mut node, peer, 1, accepted(last));
+            }
+        }
+        -allocation_counter::measure(|| node.shrink_to_fit()).bytes_current
+    };
+    assert!(freed(5) > freed(3), "each peer has a window");
+}

@@ -1,5 +1,7 @@
 //! Storages from which a node does not start.
 
+use almadia::{Applied, Committed, Duties, LogWrite, ReadState};
+
 use super::*;
 
 #[test]
@@ -146,5 +148,50 @@ fn start_with_an_inconsistent_membership() {
         let mut storage = sound();
         storage.inner.set_first_members(conf_state);
         assert_eq!(start_error(storage), StartError::Membership(error));
+    }
+}
+
+/// Duties that only note whether they have restored a snapshot.
+struct Restores(bool);
+
+impl Duties<Faulty> for Restores {
+    fn send(&mut self, messages: &mut Vec<Message>) {
+        messages.clear();
+    }
+
+    fn persist(&mut self, disk: &mut Faulty, write: LogWrite<'_>) -> Result<(), StorageError> {
+        disk.inner.write(write)
+    }
+
+    fn restore(&mut self, _: &mut Faulty, _: &Snapshot) -> Result<(), StorageError> {
+        self.0 = true;
+        Ok(())
+    }
+
+    fn apply(
+        &mut self,
+        _: &mut Faulty,
+        _: &Committed<'_>,
+        _: Option<&ConfState>,
+    ) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn answer_read(&mut self, _: ReadState) {}
+
+    fn create_snapshot(&mut self, _: &mut Faulty, _: Snapshot) {}
+}
+
+#[test]
+fn a_state_behind_the_log_is_restored_only_from_a_snapshot_of_that_log() {
+    let members = || ConfState::of_voters(voters());
+    for (term, index, fits) in [(1, 10, true), (1, 9, false), (2, 10, false), (1, 11, false)] {
+        let mut log = Faulty::over(MemStorage::with_snapshot(snapshot(1, 10, members())));
+        log.snapshot = Some(Ok(snapshot(term, index, members())));
+        let config = Config::builder(id(1)).applied(Applied::empty(members()));
+        let mut node = RawNode::new(config.build().unwrap(), log).unwrap();
+        let mut restores = Restores(false);
+        let is_running = node.drive(&mut restores).is_ok();
+        assert_eq!((is_running, restores.0), (fits, fits), "{term}/{index}");
     }
 }

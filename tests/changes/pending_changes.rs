@@ -3,11 +3,14 @@
 use std::cell::Cell;
 
 use almadia::{
-    CampaignError, Entries, EntriesRequest, InitialState, Purpose, Snapshot, Storage, StorageError,
+    CampaignError, Entries, EntriesRequest, Entry, InitialState, Purpose, Snapshot, Storage,
+    StorageError,
 };
 
 use super::*;
-use crate::common::nodes::{disk, message, request_vote, settings};
+use crate::common::nodes::{
+    append, disk, entry, granted, message, open, request_vote, settings, settle, tell,
+};
 
 const ALL: [u64; 5] = [1, 2, 3, 4, 5];
 
@@ -177,4 +180,37 @@ fn a_granted_vote_cancels_the_campaign_that_waits_for_a_fetch() {
     node.tick_many(9).unwrap();
     assert_eq!(node.role(), RoleKind::Follower);
     assert_eq!(node.campaign(), Ok(()));
+}
+
+/// Returns a candidate among the voters 1 to 3, with uncommitted changes that add the nodes 4 and 5.
+fn candidate_with_two_changes() -> Node {
+    let mut log = disk(3, &[1]);
+    let changes = [(2, 4), (3, 5)].map(|(index, n)| Entry {
+        payload: Payload::Change(add(&[n]).into()),
+        ..entry(1, index)
+    });
+    log.append(changes).unwrap();
+    let mut node = open(settings(1), log);
+    node.campaign().unwrap();
+    settle(&mut node);
+    node
+}
+
+#[test]
+fn the_vote_of_a_node_counts_that_only_a_pending_change_adds() {
+    let mut node = candidate_with_two_changes();
+    tell(&mut node, 2, 2, granted());
+    assert_eq!(node.role(), RoleKind::Candidate);
+    tell(&mut node, 4, 2, granted());
+    assert_eq!(node.role(), RoleKind::Leader);
+}
+
+#[test]
+fn overwritten_changes_no_longer_count_in_an_election() {
+    let mut node = candidate_with_two_changes();
+    tell(&mut node, 2, 3, append((1, 1), &[3, 3], 0));
+    node.campaign().unwrap();
+    settle(&mut node);
+    tell(&mut node, 2, 4, granted());
+    assert_eq!(node.role(), RoleKind::Leader);
 }

@@ -425,3 +425,50 @@ fn silence_extends_no_timeout_and_late_votes_do_so_only_for_a_while() {
     assert!((0..4).all(|_| (20..50).contains(&next_election(&mut node))));
     assert!((0..50).all(|_| next_election(&mut node) < 20));
 }
+
+/// The first election is the embedder's, so its rival proves nothing.
+#[test]
+fn seven_split_votes_in_a_row_extend_the_timeout() {
+    for (terms_behind, usual_elections) in [(0, 8), (1, 8), (2, 20)] {
+        let mut node = follower(1, 3, &[5]);
+        node.campaign().unwrap();
+        settle(&mut node);
+        let lengths = (0..20).map(|_| {
+            let term = node.current_term().0 - terms_behind;
+            tell(&mut node, 3, term, request_vote((1, 9)));
+            next_election(&mut node)
+        });
+        let count = lengths.take_while(|&it| it < 20).count();
+        assert_eq!(count, usual_elections, "{terms_behind} terms behind");
+    }
+}
+
+#[test]
+fn only_a_vote_on_its_way_to_the_disk_stops_the_clock() {
+    let mut node = follower(2, 3, &[1]);
+    node.step(message(1, 2, 2, request_vote((0, 0)))).unwrap();
+    let ready = take(&mut node);
+    assert_eq!(ready.hard_state, Some(hard_state(2, None, 0)));
+    assert!(ticks_until_campaign(&mut node) < 20);
+}
+
+#[test]
+fn a_prompt_election_ends_the_extended_timeouts() {
+    for (waited, is_extended) in [(5, false), (6, true)] {
+        let mut node = follower(1, 3, &[]);
+        for term in 1..=2 {
+            node.step(message(2, 1, term, request_vote((0, 0))))
+                .unwrap();
+            node.tick_many(30).unwrap();
+            settle(&mut node);
+        }
+        node.campaign().unwrap();
+        settle(&mut node);
+        ticks(&mut node, waited);
+        tell(&mut node, 2, 3, granted());
+        assert_eq!(node.role(), RoleKind::Leader);
+        node.step_down(Term(4));
+        settle(&mut node);
+        assert_eq!(node.ticks_until_action() >= 20, is_extended, "{waited}");
+    }
+}

@@ -1,8 +1,8 @@
 //! Elections in networks that are slow or stay broken, after pauses, and after a restart.
 
-use almadia::{Body, Config, MemStorage, Message, RoleKind};
+use almadia::{Body, Config, MemStorage, Message, RoleKind, VoteResponse};
 
-use crate::common::nodes::{Node, disk, id, open, settle, take};
+use crate::common::nodes::*;
 use crate::embedding::world::World;
 
 fn start(number: u64, voters: u64, check_quorum: bool) -> Node {
@@ -143,5 +143,17 @@ fn a_priority_does_not_protect_a_leader() {
         let answer = tell(&mut node, 2, 2, pre_vote((1, 1))).messages.remove(0);
         let granted = answer.body == Body::PreVoteResponse(VoteResponse::Granted);
         assert_eq!(granted, hears);
+    }
+}
+
+#[test]
+fn a_priority_counts_from_one_election_timeout_without_the_leader() {
+    for (elapsed, is_granted) in [(9, true), (10, false)] {
+        let mut node = open(settings(1).priority(1), disk(3, &[1]));
+        tell(&mut node, 2, 1, heartbeat(0));
+        assert!(node.set_election_clock(elapsed, 15));
+        let answers = tell(&mut node, 3, 2, pre_vote((1, 1))).messages;
+        let grant = Body::PreVoteResponse(VoteResponse::Granted);
+        assert_eq!(answers[0].body == grant, is_granted, "{elapsed}");
     }
 }

@@ -4,6 +4,7 @@
 //! a network that delays or loses messages. Each test reproduces a fault that was found in
 //! practice.
 
+mod adapter;
 mod background;
 mod changes;
 mod drive;

@@ -5,7 +5,7 @@ use almadia::{
     ProgressState, Snapshot, SnapshotStatus,
 };
 
-use crate::common::nodes::{Node, id, open, settle};
+use crate::common::nodes::*;
 use crate::embedding::world::{World, observed};
 
 /// Replaces the log up to the last applied entry by a snapshot.
@@ -191,4 +191,32 @@ fn a_forgotten_report_of_a_snapshot_is_an_event() {
     world.node(1).report_snapshot(id(3), SnapshotStatus::Failed);
     world.ticks(3 * timeout, |_| true);
     assert_eq!(world.node(3).last_applied(), last);
+}
+
+#[test]
+fn a_leader_keeps_the_log_for_a_peer_that_it_probes_again() {
+    let mut node = leader(1, 3, &[]);
+    tell(&mut node, 3, 1, accepted(1));
+    node.report_unreachable(id(3));
+    let last = propose(&mut node, "x");
+    settle(&mut node);
+    tell(&mut node, 2, 1, accepted(last.index.0));
+    propose(&mut node, "y");
+    settle(&mut node);
+    assert_eq!(node.last_applied(), last.index);
+    assert_eq!(node.needed_log_start(), last.index);
+}
+
+#[test]
+fn entries_from_before_a_requested_snapshot_can_be_reported_during_its_write() {
+    let mut node = follower(1, 3, &[1, 1]);
+    node.step(message(2, 1, 1, heartbeat(2))).unwrap();
+    let entries = take(&mut node);
+    persist(&mut node, &entries);
+    node.request_snapshot().unwrap();
+    let received = Body::InstallSnapshot(Box::new(snapshot((1, 10), 3)));
+    node.step(message(2, 1, 1, received)).unwrap();
+    assert!(take(&mut node).snapshot.is_some());
+    assert_eq!(node.applied(LogIndex(2)), Ok(()));
+    assert!(node.applied(LogIndex(10)).is_err());
 }

@@ -181,3 +181,22 @@ fn a_leader_finds_its_removal_behind_other_entries_after_its_storage_was_slow() 
     let output = hear_and_wait(&mut node, message(3, 1, 1, accepted(1)), 40);
     assert_eq!(last_sent(&output, 3), Some(3));
 }
+
+#[test]
+fn a_fetch_lets_a_leader_look_for_its_removal_at_once() {
+    let storage = Slow {
+        disk: disk(3, &[1]),
+        is_slow: true,
+    };
+    let mut node = crate::common::nodes::try_open(settings(1), storage).unwrap();
+    node.set_witness(id(3), true);
+    node.campaign().unwrap();
+    hear_and_wait(&mut node, message(2, 1, 1, heartbeat_response(0)), 0);
+    hear_and_wait(&mut node, message(3, 1, 2, granted()), 0);
+    let output = hear_and_wait(&mut node, message(3, 1, 2, accepted(0)), 25);
+    assert_eq!(last_sent(&output, 3), None);
+    node.storage_mut().is_slow = false;
+    node.on_entries_fetched(almadia::Purpose::Scan);
+    let output = hear_and_wait(&mut node, message(3, 1, 2, heartbeat_response(0)), 0);
+    assert_eq!(last_sent(&output, 3), Some(2));
+}
