@@ -54,3 +54,16 @@ fn a_node_that_lacks_a_voter_does_not_lead_alone() {
         assert_eq!(node.campaign(), outcome);
     }
 }
+
+#[test]
+fn a_read_for_the_leader_is_its_own_result_and_one_for_another_node_is_a_message() {
+    let mut node = leader(1, 1, &[]);
+    assert!(!node.may_complete_reads());
+    node.read_index_for(id(1), "own".into()).unwrap();
+    node.read_index_for(id(2), "other".into()).unwrap();
+    assert!(node.may_complete_reads());
+    let reads = node.take_completed_reads();
+    assert_eq!(Vec::from_iter(reads.iter().map(|it| &it.context)), ["own"]);
+    let sent = settle(&mut node).messages;
+    assert_eq!(Vec::from_iter(sent.iter().map(|it| it.to)), [id(2)]);
+}

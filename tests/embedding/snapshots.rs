@@ -220,3 +220,27 @@ fn entries_from_before_a_requested_snapshot_can_be_reported_during_its_write() {
     assert_eq!(node.applied(LogIndex(2)), Ok(()));
     assert!(node.applied(LogIndex(10)).is_err());
 }
+
+/// The leader does not know the members after a change for which it awaits `apply_conf_change`.
+#[test]
+fn other_members_in_a_snapshot_stop_a_leader_only_before_an_unapplied_change() {
+    for (last_included, halts) in [(1, true), (2, false), (3, false)] {
+        let mut node = leader(1, 3, &[]);
+        tell(&mut node, 2, 1, accepted(1));
+        let change = MembershipChange::of([MemberChange::AddVoter(id(4))]);
+        node.propose_conf_change("", change).unwrap();
+        propose(&mut node, "x");
+        settle(&mut node);
+        node.step(message(2, 1, 1, accepted(3))).unwrap();
+        let applied = take_change(&mut node);
+        persist(&mut node, &applied);
+        node.applied(LogIndex(3)).unwrap();
+        let storage = node.storage_mut();
+        storage
+            .save_snapshot(snapshot((1, last_included), 4))
+            .unwrap();
+        storage.compact(LogIndex(last_included)).unwrap();
+        node.step(message(3, 1, 1, heartbeat_response(0))).unwrap();
+        assert_eq!(node.ready().is_err(), halts, "{last_included}");
+    }
+}

@@ -122,6 +122,12 @@ fn early_returns(output: &ReturnType) -> Vec<Option<Expr>> {
 }
 
 impl VisitMut for Mutator {
+    fn visit_item_mod_mut(&mut self, item: &mut syn::ItemMod) {
+        if item.ident != "tests" {
+            visit_mut::visit_item_mod_mut(self, item);
+        }
+    }
+
     fn visit_item_impl_mut(&mut self, item: &mut syn::ItemImpl) {
         // Skips traits that are usually derived, or that only format text.
         let is_plain = item.trait_.as_ref().is_some_and(|(_, path, _)| {
