@@ -214,3 +214,16 @@ fn overwritten_changes_no_longer_count_in_an_election() {
     tell(&mut node, 2, 4, granted());
     assert_eq!(node.role(), RoleKind::Leader);
 }
+
+#[test]
+fn a_campaign_with_pending_changes_ends_only_if_its_voters_change() {
+    let learner = MembershipChange::of([MemberChange::AddLearner(id(6))]);
+    for (change, role) in [
+        (learner, RoleKind::Candidate),
+        (add(&[6]), RoleKind::Follower),
+    ] {
+        let mut node = candidate_with_two_changes();
+        node.force_unsafe_conf_change(&change).unwrap();
+        assert_eq!(node.role(), role);
+    }
+}

@@ -4,6 +4,7 @@
 //! Owns the scenarios of replication that were bugs somewhere; the rules themselves are in
 //! `paper/`.
 
+mod budgets;
 mod flow;
 mod probing;
 mod snapshots;
