@@ -149,3 +149,12 @@ fn a_leader_that_shrinks_frees_its_windows() {
     };
     assert!(freed(5) > freed(3), "each peer has a window");
 }
+
+#[test]
+fn an_ignored_message_is_freed() {
+    let mut node = nodes::follower(1, 3, &[2]);
+    let mut hear_old_leader = || drop(tell(&mut node, 2, 1, nodes::append((0, 0), &[1; 100], 0)));
+    hear_old_leader();
+    let info = allocation_counter::measure(hear_old_leader);
+    assert_eq!(info.bytes_current, 0, "{info:?}");
+}

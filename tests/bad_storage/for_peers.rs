@@ -1,5 +1,7 @@
 //! A leader whose storage fails, lies or takes its time while it reads for its peers.
 
+use std::cell::Cell;
+
 use super::*;
 
 #[test]
@@ -299,4 +301,70 @@ fn group_commit_after_the_storage_failed() {
     node.set_group_commit(false);
     assert_eq!(node.hard_state(), before);
     assert_stopped(&mut node, &broken());
+}
+
+/// A storage whose log is compacted just after it has returned its first snapshot.
+struct Overtaken(MemStorage, Cell<Option<Snapshot>>);
+
+impl Disk for Overtaken {
+    fn disk(&mut self) -> &mut MemStorage {
+        &mut self.0
+    }
+
+    fn truth(&self) -> &MemStorage {
+        &self.0
+    }
+}
+
+impl Storage for Overtaken {
+    fn initial_state(&self) -> Result<InitialState, StorageError> {
+        self.0.initial_state()
+    }
+
+    fn entries(&self, request: &EntriesRequest) -> Result<Entries, StorageError> {
+        self.0.entries(request)
+    }
+
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
+        self.0.term(index)
+    }
+
+    fn first_index(&self) -> Result<LogIndex, StorageError> {
+        self.0.first_index()
+    }
+
+    fn last_index(&self) -> Result<LogIndex, StorageError> {
+        self.0.last_index()
+    }
+
+    fn snapshot(&self, at_least: LogIndex, to: NodeId) -> Result<Snapshot, StorageError> {
+        (self.1.take()).map_or_else(|| self.0.snapshot(at_least, to), Ok)
+    }
+}
+
+#[test]
+fn a_leader_asks_again_for_a_snapshot_that_a_compaction_has_overtaken() {
+    use crate::common::nodes::{granted, rejected, settings, snapshot};
+    let latest = snapshot((1, 10), 3);
+    let outdated = Cell::new(Some(snapshot((1, 5), 3)));
+    let storage = Overtaken(MemStorage::with_snapshot(latest.clone()), outdated);
+    let mut node = try_open(settings(1), storage).unwrap();
+    node.campaign().unwrap();
+    let term = node.current_term().0;
+    for answer in [granted(), rejected(10, (0, 0))] {
+        settle(&mut node);
+        node.step(message(2, 1, term, answer)).unwrap();
+    }
+    let sent = settle(&mut node);
+    assert_eq!(sent_to_two(&sent), [&Body::InstallSnapshot(latest.into())]);
+    assert_eq!(node.storage().1.take(), None);
+}
+
+#[test]
+fn a_halted_leader_cancels_no_transfer() {
+    let mut node = leader_that_has_to_send_a_snapshot();
+    node.transfer_leader(id(3)).unwrap();
+    node.storage_mut().snapshot = Some(Err(broken()));
+    assert!(node.ready().is_err());
+    assert!(!node.cancel_transfer());
 }

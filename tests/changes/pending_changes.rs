@@ -1,6 +1,7 @@
 //! Logs with several membership changes beyond their commit index (Deviation D15).
 
 use std::cell::Cell;
+use std::ops::RangeInclusive;
 
 use almadia::{
     CampaignError, Entries, EntriesRequest, Entry, InitialState, Purpose, Snapshot, Storage,
@@ -182,14 +183,14 @@ fn a_granted_vote_cancels_the_campaign_that_waits_for_a_fetch() {
     assert_eq!(node.campaign(), Ok(()));
 }
 
-/// Returns a candidate among the voters 1 to 3, with uncommitted changes that add the nodes 4 and 5.
-fn candidate_with_two_changes() -> Node {
+/// Returns a candidate among the voters 1 to 3, with an uncommitted change for each of these nodes.
+fn candidate_with(change: fn(NodeId) -> MemberChange, nodes: RangeInclusive<u64>) -> Node {
     let mut log = disk(3, &[1]);
-    let changes = [(2, 4), (3, 5)].map(|(index, n)| Entry {
-        payload: Payload::Change(add(&[n]).into()),
+    let changes = nodes.zip(2..).map(|(n, index)| Entry {
+        payload: Payload::Change(MembershipChange::of([change(id(n))]).into()),
         ..entry(1, index)
     });
-    log.append(changes).unwrap();
+    log.append(Vec::from_iter(changes)).unwrap();
     let mut node = open(settings(1), log);
     node.campaign().unwrap();
     settle(&mut node);
@@ -198,7 +199,7 @@ fn candidate_with_two_changes() -> Node {
 
 #[test]
 fn the_vote_of_a_node_counts_that_only_a_pending_change_adds() {
-    let mut node = candidate_with_two_changes();
+    let mut node = candidate_with(MemberChange::AddVoter, 4..=5);
     tell(&mut node, 2, 2, granted());
     assert_eq!(node.role(), RoleKind::Candidate);
     tell(&mut node, 4, 2, granted());
@@ -207,7 +208,7 @@ fn the_vote_of_a_node_counts_that_only_a_pending_change_adds() {
 
 #[test]
 fn overwritten_changes_no_longer_count_in_an_election() {
-    let mut node = candidate_with_two_changes();
+    let mut node = candidate_with(MemberChange::AddVoter, 4..=5);
     tell(&mut node, 2, 3, append((1, 1), &[3, 3], 0));
     node.campaign().unwrap();
     settle(&mut node);
@@ -222,8 +223,29 @@ fn a_campaign_with_pending_changes_ends_only_if_its_voters_change() {
         (learner, RoleKind::Candidate),
         (add(&[6]), RoleKind::Follower),
     ] {
-        let mut node = candidate_with_two_changes();
+        let mut node = candidate_with(MemberChange::AddVoter, 4..=5);
         node.force_unsafe_conf_change(&change).unwrap();
         assert_eq!(node.role(), role);
     }
+}
+
+#[test]
+fn changes_of_learners_do_not_affect_a_campaign() {
+    let candidate = || candidate_with(MemberChange::AddLearner, 4..=15);
+    let mut node = candidate();
+    tell(&mut node, 2, 2, granted());
+    assert_eq!(node.role(), RoleKind::Leader);
+    let mut node = candidate();
+    node.force_unsafe_conf_change(&add(&[16])).unwrap();
+    assert_eq!(node.role(), RoleKind::Candidate);
+}
+
+#[test]
+fn quorums_suffice_in_256_possible_memberships() {
+    let mut node = candidate_with(MemberChange::AddVoter, 4..=12);
+    for voter in 2..=9 {
+        assert_eq!(node.role(), RoleKind::Candidate);
+        tell(&mut node, voter, 2, granted());
+    }
+    assert_eq!(node.role(), RoleKind::Leader);
 }
