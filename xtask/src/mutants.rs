@@ -23,8 +23,7 @@ use crate::tree;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// The files that get mutants: arithmetic, the log, flow control and the roles. Files that only
-/// describe, assert or report get none.
+/// The files that get mutants: arithmetic, the log, flow control and the roles.
 const FILES: &[&str] = &[
     "quorum.rs",
     "membership.rs",

@@ -18,6 +18,7 @@ pub struct Error {
 }
 
 /// The sort of an [`Error`]. JSON has it in snake case, such as `not_found`.
+// A program can store the numbers, so a new kind gets the next free one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
