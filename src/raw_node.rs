@@ -379,7 +379,7 @@ impl<S: Storage> RawNode<S> {
     /// is not finished. They leave the node unchanged.
     pub fn drive(&mut self, duties: &mut (impl Duties<S> + ?Sized)) -> Result<(), DriveError> {
         if self.quiet.has_no_ready && !self.has_ready() {
-            return Ok(());
+            return self.raft.check_nothing_outstanding();
         }
         self.active().drive(duties)?;
         self.quiet.peers_served = true;

@@ -31,6 +31,15 @@ impl<S: Storage> Raft<S> {
     ) -> Result<(), DriveError> {
         self.core.check_running()?;
         self.core.check_duties()?;
+        self.check_nothing_outstanding()?;
+        self.core.is_driving = true;
+        let result = self.work_through(duties);
+        self.core.is_driving = false;
+        Ok(result.map_err(|error| self.core.halt(error))?)
+    }
+
+    /// Checks that the embedder has finished all work that it has received from `ready`.
+    pub(crate) fn check_nothing_outstanding(&self) -> Result<(), DriveError> {
         let log = &self.core.log;
         if self.core.durability.is_writing() || log.is_applying() || log.awaits_restored() {
             return Err(DriveError::ReadyOutstanding);
@@ -38,10 +47,7 @@ impl<S: Storage> Raft<S> {
         if self.core.unapplied.has_changes() {
             return Err(DriveError::ChangeOutstanding);
         }
-        self.core.is_driving = true;
-        let result = self.work_through(duties);
-        self.core.is_driving = false;
-        Ok(result.map_err(|error| self.core.halt(error))?)
+        Ok(())
     }
 
     fn work_through(&mut self, duties: &mut (impl Duties<S> + ?Sized)) -> Result<(), StorageError> {

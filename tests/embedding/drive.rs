@@ -411,6 +411,9 @@ fn an_outstanding_ready_is_not_overtaken() {
     let refused = node.drive(&mut Recorder::default());
     assert_eq!(refused, Err(DriveError::ReadyOutstanding));
     assert_eq!(node, before);
+    assert!(node.ready().unwrap().is_none());
+    let without_work = node.drive(&mut Recorder::default());
+    assert_eq!(without_work, Err(DriveError::ReadyOutstanding));
     crate::common::nodes::write(&mut node, &ready);
     node.advance(ready).unwrap();
     node.propose("", "x").unwrap();
