@@ -101,7 +101,7 @@ impl Quantity {
     pub const fn values(self) -> &'static [u64] {
         match self {
             Self::Batch => &[1, 4, 16, 64, 256, 1024],
-            Self::Payload => &[0, 16, 64, 256, 1024, 4096, 16_384, 65_536],
+            Self::Payload => &[1, 16, 64, 256, 1024, 4096, 16_384, 65_536],
             Self::Voters => &[1, 3, 5, 7, 15, 31, 51, 101],
             Self::Log => &[100, 1000, 10_000, 100_000, 1_000_000],
             Self::InFlight => &[1, 10, 100, 1000, 10_000],

@@ -75,23 +75,26 @@ fn main() -> Result<(), Box<dyn Error>> {
     let arguments = std::env::args().skip(1).filter(|it| it != "--bench");
     let arguments: Vec<String> = arguments.collect();
     if let [first, directory, address, cluster @ ..] = &*arguments {
-        let builder = almadia_host::Host::builder(directory)
-            .listen(address)
-            .cluster(cluster);
+        // `listen` binds the address, and some programs do that themselves.
+        let builder = || {
+            almadia_host::Host::builder(directory)
+                .listen(address)
+                .cluster(cluster)
+        };
         let me = cluster.iter().position(|it| it == address);
         match &**first {
-            "polling host" => return service::serve(builder.polling(true), address),
-            "host" => return service::serve(builder, address),
-            "cost-placed" => return cost_host::serve_placed(builder, me == Some(0)),
-            "cost-plain" => return cost_host::serve_plain(builder, address, me),
+            "polling host" => return service::serve(builder().polling(true), address),
+            "host" => return service::serve(builder(), address),
+            "cost-placed" => return cost_host::serve_placed(builder(), me == Some(0)),
+            "cost-plain" => return cost_host::serve_plain(builder(), address, me),
             "floor-host" => return floor_host::serve(directory, address, cluster),
-            "large-state" => return state::serve(builder, address),
-            "many-groups" => return many::serve(builder),
+            "large-state" => return state::serve(builder(), address),
+            "many-groups" => return many::serve(builder()),
             "overloaded" => return overload::serve(directory, address, cluster),
             "placed" => return placed_host::serve(directory, address, cluster),
             "server" => return server_process::serve(directory, address, cluster),
-            "tenant-host" => return tenant_host::serve(builder, me == Some(0)),
-            "typed" => return typed::serve(builder, directory),
+            "tenant-host" => return tenant_host::serve(builder(), me == Some(0)),
+            "typed" => return typed::serve(builder(), directory),
             _ => {}
         }
     }
