@@ -19,7 +19,7 @@ fn the_next_snapshot_is_visible_until_a_ready_has_it() {
     let body = Body::InstallSnapshot(Box::new(sent.clone()));
     node.step(message(2, 1, 1, body)).unwrap();
     assert_eq!(node.next_snapshot(), Some(&sent));
-    take(&mut node);
+    assert!(take(&mut node).snapshot.is_some());
     assert_eq!(node.next_snapshot(), None);
 }
 
