@@ -112,7 +112,7 @@ fn draw_legend(panel: &Panel<'_>) -> Result<(), Box<dyn Error>> {
         panel.draw(&Circle::new((130, y), 3, colour.filled()))?;
         panel.draw(&Text::new(name, (160, y - 8), (FONT, 16)))?;
     }
-    let note = "both axes are logarithmic; 0 is drawn at 1";
+    let note = "both axes are logarithmic";
     panel.draw(&Text::new(note, (110, 146), (FONT, 13)))?;
     Ok(())
 }
