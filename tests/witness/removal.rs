@@ -129,10 +129,8 @@ fn hear_and_wait(node: &mut RawNode<Slow>, answer: Message, ticks: u32) -> Outpu
     output
 }
 
-/// Each entry that the storage cannot give may be the removal. Once it can give them, there is
-/// none, and writes go on without node 2.
-#[test]
-fn a_leader_looks_again_for_its_removal_when_its_storage_was_slow() {
+/// Returns a leader that could not read its log, and has sent no entries to the witness.
+fn leader_that_has_waited_for_its_storage() -> RawNode<Slow> {
     let storage = Slow {
         disk: disk(3, &[1]),
         is_slow: true,
@@ -145,6 +143,14 @@ fn a_leader_looks_again_for_its_removal_when_its_storage_was_slow() {
     assert_eq!(node.role(), RoleKind::Leader);
     let output = hear_and_wait(&mut node, message(3, 1, 2, accepted(0)), 25);
     assert_eq!(last_sent(&output, 3), None);
+    node
+}
+
+/// Each entry that the storage cannot give may be the removal. Once it can give them, there is
+/// none, and writes go on without node 2.
+#[test]
+fn a_leader_looks_again_for_its_removal_when_its_storage_was_slow() {
+    let mut node = leader_that_has_waited_for_its_storage();
     node.storage_mut().is_slow = false;
     let output = hear_and_wait(&mut node, message(3, 1, 2, heartbeat_response(0)), 25);
     assert_eq!(last_sent(&output, 3), Some(2));
@@ -184,17 +190,7 @@ fn a_leader_finds_its_removal_behind_other_entries_after_its_storage_was_slow() 
 
 #[test]
 fn a_fetch_lets_a_leader_look_for_its_removal_at_once() {
-    let storage = Slow {
-        disk: disk(3, &[1]),
-        is_slow: true,
-    };
-    let mut node = crate::common::nodes::try_open(settings(1), storage).unwrap();
-    node.set_witness(id(3), true);
-    node.campaign().unwrap();
-    hear_and_wait(&mut node, message(2, 1, 1, heartbeat_response(0)), 0);
-    hear_and_wait(&mut node, message(3, 1, 2, granted()), 0);
-    let output = hear_and_wait(&mut node, message(3, 1, 2, accepted(0)), 25);
-    assert_eq!(last_sent(&output, 3), None);
+    let mut node = leader_that_has_waited_for_its_storage();
     node.storage_mut().is_slow = false;
     node.on_entries_fetched(almadia::Purpose::Scan);
     let output = hear_and_wait(&mut node, message(3, 1, 2, heartbeat_response(0)), 0);

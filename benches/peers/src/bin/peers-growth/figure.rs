@@ -63,11 +63,9 @@ fn draw_panel(
     height: &Range<f64>,
     (quantity, points): &Curves,
 ) -> Result<(), Box<dyn Error>> {
-    // A logarithm has no zero: what stands at zero is drawn where one is.
-    let value = |value: u64| value.max(1) as f64;
-    let values = points.iter().map(|point| value(point.value));
+    let values = points.iter().map(|point| point.value as f64);
     let most = values.fold(1.0, f64::max);
-    let least = points.first().map_or(1.0, |point| value(point.value));
+    let least = points.first().map_or(1.0, |point| point.value as f64);
     let mut chart = ChartBuilder::on(panel)
         .margin(12)
         .x_label_area_size(44)
@@ -92,7 +90,7 @@ fn draw_panel(
     for (colour, cost) in sides {
         let line: Vec<(f64, f64)> = points
             .iter()
-            .map(|point| (value(point.value), cost(point)))
+            .map(|point| (point.value as f64, cost(point)))
             .collect();
         chart.draw_series(LineSeries::new(line.clone(), colour.stroke_width(2)))?;
         let dots = line.into_iter();
