@@ -85,7 +85,6 @@ pub(crate) enum HealthRequest {
     Verify(GroupId, Sender<Result<Verification, WriteError>>),
 }
 
-#[derive(Default)]
 pub(crate) struct HealthChecks {
     pub(crate) partitions: PartitionDetector,
     pub(crate) voters: VoterKeeper,
@@ -93,6 +92,19 @@ pub(crate) struct HealthChecks {
     pub(crate) lag: lag::CatalogLag,
     pub(crate) sampler: Sampler,
     pub(crate) duplicate_names: joining::DuplicateNames,
+}
+
+impl HealthChecks {
+    pub(crate) fn new(start: u32) -> Self {
+        Self {
+            partitions: PartitionDetector::default(),
+            voters: VoterKeeper::default(),
+            stop_checks: StopChecks::new(start),
+            lag: lag::CatalogLag::default(),
+            sampler: Sampler::default(),
+            duplicate_names: joining::DuplicateNames::default(),
+        }
+    }
 }
 
 /// Reports that only small packets pass between this host and `peer`, so that all members test

@@ -209,9 +209,9 @@ impl Engine {
             metadata_waiters: Vec::new(),
             placement: PlacementParts::new(&storage, Arc::clone(&published)),
             reporter: Reporter::new(published),
-            health: HealthChecks::default(),
+            health: HealthChecks::new(storage.start()),
             flow: FlowParts::new(&settings),
-            agent: Agent::default(),
+            agent: Agent::new(storage.start()),
             linger: Linger::default(),
             polling: Polling::new(settings.may_poll),
             actions: VecDeque::new(),
@@ -311,9 +311,9 @@ impl Engine {
         // Replacing these parts drops their waiting calls, whose callers so learn that the host has
         // stopped.
         self.placement = PlacementParts::new(&self.storage, self.published());
-        self.health = HealthChecks::default();
+        self.health = HealthChecks::new(self.storage.start());
         self.flow = FlowParts::new(&self.settings);
-        self.agent = Agent::default();
+        self.agent = Agent::new(self.storage.start());
         self.life_cycle.is_suspended = false;
         self.life_cycle.end_all(&State::Closed, &mut self.groups);
         *self.reporter.published.host.lock() = HostStatus::default();

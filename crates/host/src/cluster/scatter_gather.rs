@@ -45,12 +45,12 @@ struct Gathering<Q, P, C> {
     requests: Vec<Q>,
     responses: Vec<Response<P>>,
     rpc_ids: Vec<RpcId>,
-    start: u32,
     ticks: u64,
 }
 
 /// The scatter-gathers with requests `Q`, whose responses have parts `P`, for callers `C`.
 pub(crate) struct ScatterGather<Q, P, C> {
+    start: u32,
     count: u64,
     running: SortedMap<CallNumber, Gathering<Q, P, C>>,
     attempts: SortedMap<RpcId, SentRequest<P>>,
@@ -58,9 +58,12 @@ pub(crate) struct ScatterGather<Q, P, C> {
     ended: VecDeque<(C, Vec<Response<P>>)>,
 }
 
-impl<Q, P, C> Default for ScatterGather<Q, P, C> {
-    fn default() -> Self {
+impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
+    /// `start` is the number of this start of the own host, which keeps the request ids unique
+    /// across restarts.
+    pub(crate) fn new(start: u32) -> Self {
         Self {
+            start,
             count: 0,
             running: SortedMap::new(),
             attempts: SortedMap::new(),
@@ -68,18 +71,10 @@ impl<Q, P, C> Default for ScatterGather<Q, P, C> {
             ended: VecDeque::new(),
         }
     }
-}
 
-impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
     /// Begins a scatter-gather, and queues one request for each host. `next_request` returns them
-    /// for sending, and `next_result` later returns `caller` with the responses. `start` is the
-    /// number of this start of the own host, which keeps the request ids unique across restarts.
-    pub(crate) fn begin(
-        &mut self,
-        start: u32,
-        requests: impl IntoIterator<Item = (HostId, Q)>,
-        caller: C,
-    ) {
+    /// for sending, and `next_result` later returns `caller` with the responses.
+    pub(crate) fn begin(&mut self, requests: impl IntoIterator<Item = (HostId, Q)>, caller: C) {
         let silence = |host| Response {
             host,
             parts: Vec::new(),
@@ -94,7 +89,6 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
             requests,
             responses,
             rpc_ids: Vec::new(),
-            start,
             ticks: 0,
         };
         self.count += 1;
@@ -109,7 +103,7 @@ impl<Q: Clone, P, C> ScatterGather<Q, P, C> {
         for (position, response) in all.filter(|(_, response)| !response.is_complete) {
             self.count += 1;
             let rpc_id = RpcId {
-                start: call.start,
+                start: self.start,
                 number: self.count,
             };
             call.rpc_ids.push(rpc_id);
@@ -212,8 +206,8 @@ mod tests {
 
     #[test]
     fn a_repetition_asks_only_silent_hosts_and_mixes_no_parts() {
-        let mut calls = ScatterGather::default();
-        calls.begin(7, [1, 2, 3].map(|it| (HostId(it), ())), ());
+        let mut calls = ScatterGather::new(7);
+        calls.begin([1, 2, 3].map(|it| (HostId(it), ())), ());
         let [first, second, third] = [(); 3].map(|()| calls.next_request().unwrap().1);
         calls.receive(first, 'a', |_| true);
         calls.receive(second, 'b', |it| it == 2);

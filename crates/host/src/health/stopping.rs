@@ -111,7 +111,6 @@ pub(crate) struct ClusterReplicas {
 
 type ReplicasSender = Sender<Result<ClusterReplicas, WriteError>>;
 
-#[derive(Default)]
 pub(crate) struct StopChecks {
     requests: ScatterGather<(), Vec<ReplicaReport>, (ClusterReplicas, ReplicasSender)>,
 }
@@ -174,12 +173,18 @@ pub(crate) fn answer(
 }
 
 impl StopChecks {
+    pub(super) fn new(start: u32) -> Self {
+        Self {
+            requests: ScatterGather::new(start),
+        }
+    }
+
     /// Starts a stop check, and returns the requests that ask the reachable members for their
-    /// replicas. `start` is the number of this start of the host.
+    /// replicas.
     pub(crate) fn begin(
         &mut self,
         caller: ReplicasSender,
-        (me, start): (HostId, u32),
+        me: HostId,
         groups: &GroupsView,
         catalog: Catalog,
         hosts: &Liveness,
@@ -199,7 +204,7 @@ impl StopChecks {
         let others = members.into_iter().filter(|&it| it != me);
         let asked = others.filter(|&it| !hosts.is_lost(it));
         self.requests
-            .begin(start, asked.map(|host| (host, ())), (replicas, caller));
+            .begin(asked.map(|host| (host, ())), (replicas, caller));
         self.follow_up()
     }
 

@@ -33,7 +33,7 @@ impl Engine {
             HealthRequest::CollectReplicas(caller) => {
                 let calls = self.health.stop_checks.begin(
                     caller,
-                    (storage.me(), storage.start()),
+                    storage.me(),
                     groups,
                     parts.catalog.catalog().shared(),
                     &self.neighbors.hosts,

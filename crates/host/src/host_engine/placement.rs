@@ -62,7 +62,7 @@ impl PlacementParts {
             transactions: Transactions::new(storage.event_log.clone()),
             collector: StatusCollector::new(storage.start()),
             meter: Meter::new(),
-            retirements: Retirements::default(),
+            retirements: Retirements::new(storage.start()),
             announcer: Announcer::default(),
             leaderships: Leaderships::default(),
             outbox: RelayOutbox::new(),

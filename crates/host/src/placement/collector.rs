@@ -66,8 +66,6 @@ pub(crate) enum CollectorDone {
 }
 
 pub(crate) struct StatusCollector {
-    /// The number of this start of the host.
-    start: u32,
     /// A request names one placed group, or the catalog for all.
     calls: ScatterGather<GroupId, ResponsePart, Sender<CollectedStatus>>,
     sizes: Sizes<StatusResponse>,
@@ -124,8 +122,7 @@ fn summarize(
 impl StatusCollector {
     pub(crate) fn new(start: u32) -> Self {
         Self {
-            start,
-            calls: ScatterGather::default(),
+            calls: ScatterGather::new(start),
             sizes: Sizes::new(),
             jobs: Jobs::new(),
         }
@@ -147,7 +144,7 @@ impl StatusCollector {
         };
         let members = catalog.view.catalog.head.member_list.names.keys().copied();
         let requests = members.filter(is_asked).map(|host| (host, of));
-        self.calls.begin(self.start, requests, caller);
+        self.calls.begin(requests, caller);
         self.follow_up(outbox);
     }
 

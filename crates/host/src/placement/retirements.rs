@@ -37,7 +37,6 @@ use crate::tuning::{ELECTION_TICKS, RETIREMENT_TICKS, SCATTER_GATHER_TICKS};
 const UNCONFIRMED: &str =
     "a member has not confirmed a deletion or a recovery, and can still use the old replicas";
 
-#[derive(Default)]
 pub(crate) struct Retirements {
     /// The requests of this host, each with the group and the index of the catalog.
     calls: ScatterGather<(GroupId, u64), (), (GroupId, RetirementWaiter)>,
@@ -86,6 +85,16 @@ struct ReceivedRetirement {
 }
 
 impl Retirements {
+    pub(crate) fn new(start: u32) -> Self {
+        Self {
+            calls: ScatterGather::new(start),
+            asked: SortedMap::new(),
+            pending: BTreeMap::new(),
+            due: Vec::new(),
+            resumed: Vec::new(),
+        }
+    }
+
     /// Answers the caller when these hosts no longer use the dropped replicas of a group, or have
     /// been silent for some time.
     pub(crate) fn begin(
@@ -128,7 +137,7 @@ impl Retirements {
         let requests = hosts
             .into_iter()
             .map(|it| (it, (id, catalog.catalog().index())));
-        self.calls.begin(storage.start(), requests, (id, waiter));
+        self.calls.begin(requests, (id, waiter));
     }
 
     /// Returns whether a recovered group must not serve calls yet. The replicas that the recovery

@@ -81,7 +81,6 @@ enum Requester {
     Own(RpcId),
 }
 
-#[derive(Default)]
 pub(crate) struct Agent {
     inbox: VecDeque<(Requester, RecoveryRequest)>,
     outbox: Vec<(Link, Outcome)>,
@@ -121,6 +120,23 @@ impl LocalReplicas<'_> {
 }
 
 impl Agent {
+    pub(crate) fn new(start: u32) -> Self {
+        Self {
+            inbox: VecDeque::new(),
+            outbox: Vec::new(),
+            requesters: SortedMap::new(),
+            changes: SortedMap::new(),
+            requests: 0,
+            calls: ScatterGather::new(start),
+            sent: SortedMap::new(),
+            pauses: Vec::new(),
+            fetches: SortedMap::new(),
+            backups: Pauses::default(),
+            emptied_catalog: None,
+            jobs: Jobs::new(),
+        }
+    }
+
     /// Starts a call of a recovery or backup that runs on this host: a sleep of some ticks, or
     /// requests to several hosts. Requests to this host go into its own inbox. The caller gets all
     /// outcomes together.
@@ -140,7 +156,7 @@ impl Agent {
         let requests = requests
             .into_iter()
             .map(|it| (it.to, (it.member, it.request)));
-        self.calls.begin(storage.start(), requests, caller);
+        self.calls.begin(requests, caller);
         while let Some((to, rpc_id, (member, request))) = self.calls.next_request() {
             match to.non_zero() {
                 Some(peer) if to != storage.me() => {
