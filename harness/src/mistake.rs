@@ -35,6 +35,8 @@ pub enum Mistake {
     UseDiscardedState,
     /// Restart with the id of the node as its seed.
     UseIdAsSeed,
+    /// Call `RawNode::drive` while the entries of a `Ready` are being written.
+    DriveDuringWrite,
 }
 
 impl Mistake {
@@ -50,6 +52,7 @@ impl Mistake {
         Self::ProposeEmptyCommand,
         Self::UseDiscardedState,
         Self::UseIdAsSeed,
+        Self::DriveDuringWrite,
     ];
 }
 

@@ -100,6 +100,11 @@ fn an_empty_command_is_refused() {
 }
 
 #[test]
+fn drive_is_refused_during_a_write() {
+    assert_always_refused(&[Mistake::DriveDuringWrite], changing());
+}
+
+#[test]
 fn a_discarded_state_serves_no_read_and_no_peer() {
     assert_always_refused(&[Mistake::UseDiscardedState], changing());
 }

@@ -26,6 +26,7 @@ pub(crate) const MISSES: &[(&str, &str)] = &[
     ("K12", "model"),
     ("K13", "model"),
     ("K14", "model"),
+    ("K15", "model"),
     ("K3", "model"),
     ("K5", "model"),
     ("K6", "model"),
@@ -199,6 +200,9 @@ pub(crate) const BUGS: &[Bug] = &[
     ]),
     bug!("K14", "a node without a membership takes entries", Some("hurried"), [], [
         ("raft/core.rs", "        self.awaits_membership() && self.log.last() == LogId::ZERO\n", "        !crate::bug(\"K14\") && self.awaits_membership() && self.log.last() == LogId::ZERO\n"),
+    ]),
+    bug!("K15", "drive ignores an outstanding Ready if no work is due", Some("mistakes"), [], [
+        ("raw_node.rs", "return self.raft.check_nothing_outstanding();", "return if crate::bug(\"K15\") { Ok(()) } else { self.raft.check_nothing_outstanding() };"),
     ]),
     bug!("E12", "what is applied counts as committed, though the log holds something else", Some("unpersisted-apply"), ["unpersisted"], [
         ("log.rs", "            if found == applied {\n", "            if found == applied || crate::bug(\"E12\") {\n"),

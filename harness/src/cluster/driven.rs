@@ -60,7 +60,7 @@ enum Step {
 
 /// The callbacks of one call of `drive`. They record what the node requests.
 #[derive(Debug, Default)]
-struct Record {
+pub(super) struct Record {
     outputs: Vec<Output>,
     steps: Vec<Step>,
     /// For each step of the state machine: the number of earlier outputs, and its position in

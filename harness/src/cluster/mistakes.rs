@@ -4,11 +4,12 @@
 //! damage if the node accepts a mistake.
 
 use almadia::{
-    Applied, ConfState, LogIndex, MembershipChange, ProposeError, ReadError, ReadyPool, RoleKind,
-    Snapshot, StartError,
+    Applied, ConfState, DriveError, LogIndex, MembershipChange, ProposeError, ReadError, ReadyPool,
+    RoleKind, Snapshot, StartError,
 };
 
 use super::Cluster;
+use super::driven::Record;
 use crate::disk::Disk;
 use crate::embedder::{Embedder, Store};
 use crate::host::PowerFailure;
@@ -42,6 +43,7 @@ impl<E: Embedder> Cluster<E> {
             Mistake::ApplyChangeWhenProposed => host.mistakes.applies_proposed_changes = true,
             Mistake::ProposeEmptyCommand => self.propose_empty_command(at),
             Mistake::UseDiscardedState => self.use_discarded_state(at),
+            Mistake::DriveDuringWrite => self.drive_during_write(at),
             Mistake::UseIdAsSeed => {
                 host.settings.seed = host.id.get();
                 self.stats.mistakes += 1;
@@ -185,6 +187,20 @@ impl<E: Embedder> Cluster<E> {
         });
         if let Some(is_refused) = is_refused.flatten() {
             self.require_refusal(at, is_refused, Mistake::ProposeEmptyCommand);
+        }
+    }
+
+    fn drive_during_write(&mut self, at: usize) {
+        let mut writes = self.hosts[at].disk.pending.iter();
+        if writes.all(|it| it.entries.is_empty()) {
+            return;
+        }
+        let result = self.call(at, |node| {
+            Some(node.as_almadia_mut()?.drive(&mut Record::default()))
+        });
+        if let Some(result) = result.flatten() {
+            let is_refused = result == Err(DriveError::ReadyOutstanding);
+            self.require_refusal(at, is_refused, Mistake::DriveDuringWrite);
         }
     }
 
