@@ -153,6 +153,7 @@ impl<S: Storage> RawNode<S> {
         let ticks = self.raft.ticks_until_action().saturating_sub(1);
         let is_quiet = ticks > 0
             && !self.raft.has_ready()
+            && !self.raft.core.is_driving
             && !self.raft.core.unapplied.awaits_snapshot_of_log();
         if is_quiet && was_quiet {
             self.raft.give_back_buffers();

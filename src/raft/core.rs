@@ -115,7 +115,7 @@ pub(crate) struct Core<S> {
     pub(crate) halted: Option<Box<Halted>>,
     /// Whether `drive` is running. If this is still `true` when the embedder calls the node again,
     /// a method of the embedder's `Duties` has panicked.
-    pub(super) is_driving: bool,
+    pub(crate) is_driving: bool,
     pub(super) observer: ObserverHandle,
 }
 

@@ -74,6 +74,7 @@ impl Duties<MemStorage> for Recorder {
     }
 
     fn answer_read(&mut self, read: ReadState) {
+        assert_ne!("answer_read", self.panics_at, "as asked");
         self.reads.push(read);
     }
 
@@ -258,6 +259,23 @@ fn a_duty_that_panics_stops_the_node() {
     let again = node.drive(&mut recorder);
     assert!(matches!(again, Err(DriveError::Halted(_))), "{again:?}");
     assert!(recorder.messages.is_empty(), "nothing is acknowledged");
+}
+
+#[test]
+fn a_tick_does_not_hide_a_panic_of_the_last_duty() {
+    let mut node = open(Config::builder(id(1)), MemStorage::with_voters([id(1)]));
+    node.campaign().unwrap();
+    driven(&mut node);
+    node.read_index("read").unwrap();
+    let mut recorder = Recorder {
+        panics_at: "answer_read",
+        ..Recorder::default()
+    };
+    catch_unwind(AssertUnwindSafe(|| node.drive(&mut recorder))).expect_err("the panic goes on");
+    node.tick().unwrap();
+    assert!(node.clone().ready().is_err());
+    let again = node.drive(&mut Recorder::default());
+    assert!(matches!(again, Err(DriveError::Halted(_))), "{again:?}");
 }
 
 /// A repeated message comes while the first one is written by the other run loop.
