@@ -26,7 +26,7 @@ mod recent;
 mod stream;
 mod target;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 pub(crate) use self::call::{Admissible, CallSink, Deadline, GroupState, OnOverload, Resolved};
@@ -59,8 +59,8 @@ pub(crate) struct AdmissionNeeds<K> {
 pub(crate) struct AdmissionControl<K, C> {
     rules: TargetRules,
     streams: BTreeMap<K, Box<Stream<C>>>,
-    /// The streams that get ticks, because they may have calls.
-    active: Vec<K>,
+    /// The streams that get ticks, because they may have calls, in the order of their next visits.
+    active: VecDeque<K>,
     pools: Pools<K>,
 }
 
@@ -70,7 +70,7 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         Self {
             rules: TargetRules::new(unit_bytes, election_timeout),
             streams: BTreeMap::new(),
-            active: Vec::new(),
+            active: VecDeque::new(),
             pools: Pools::new(unit_bytes),
         }
     }
@@ -87,7 +87,7 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
             stream.follow(state, &mut self.pools, now);
         }
         if !std::mem::replace(&mut stream.is_active, true) {
-            self.active.push(key);
+            self.active.push_back(key);
         }
         let pool = self.pools.of(stream.leader, now);
         stream.add(
@@ -152,10 +152,12 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         self.rules.default_latency = latency;
     }
 
-    /// Follows the leaders, frees the shares of calls that will get no result, sheds late calls,
-    /// and sends waiting ones.
+    /// Visits at most `most` streams, beginning with those that have waited longest for a visit.
+    /// Without this limit, the calls of 100,000 groups would fill each tick, and leave no time to
+    /// complete them. A result lets the next call follow without any visit.
     pub(crate) fn tick(
         &mut self,
+        most: usize,
         sink: &mut impl CallSink<K, C>,
         now: Instant,
     ) -> AdmissionNeeds<K> {
@@ -163,37 +165,51 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
             busy_hosts: Vec::new(),
             requests: Vec::new(),
         };
-        self.active.retain(|&key| {
-            let Some(stream) = self.streams.get_mut(&key) else {
-                return false;
-            };
-            if !stream.is_idle() {
-                let Some(state) = sink.state(key) else {
-                    // The group ends all calls with an error, so the waiting ones need not wait.
-                    let pool = self.pools.of(stream.leader, now);
-                    stream.end(&mut Surroundings::new(key, pool, sink, &self.rules, now));
-                    self.streams.remove(&key);
-                    return false;
-                };
-                stream.follow(state, &mut self.pools, now);
-                let pool = self.pools.of(stream.leader, now);
-                let around = &mut Surroundings::new(key, pool, sink, &self.rules, now);
-                stream.tick(state, around);
-                let busy = stream.leader.filter(|_| stream.is_held_back(around));
-                let busy = busy.filter(|host| !needs.busy_hosts.contains(host));
-                needs.busy_hosts.extend(busy);
-            }
-            stream.ask_for_reports(&self.rules, now, |leader, request| {
-                needs.requests.push((key, leader, request));
-            });
-            // `review` has to see the calls that were shed.
-            stream.is_active = !stream.is_idle() || stream.has_shed_calls();
-            stream.is_active
-        });
+        for _ in 0..most.min(self.active.len()) {
+            let next = self.active.pop_front();
+            let kept = next.filter(|&key| self.visit(key, &mut needs, sink, now));
+            self.active.extend(kept);
+        }
         for leader in self.pools.leaders() {
             self.give_turns(leader, sink, now);
         }
         needs
+    }
+
+    /// Follows the leader of a stream, frees the shares of calls that will get no result, sheds
+    /// late calls, and sends waiting ones. Returns whether the stream needs a further visit.
+    fn visit(
+        &mut self,
+        key: K,
+        needs: &mut AdmissionNeeds<K>,
+        sink: &mut impl CallSink<K, C>,
+        now: Instant,
+    ) -> bool {
+        let Some(stream) = self.streams.get_mut(&key) else {
+            return false;
+        };
+        if !stream.is_idle() {
+            let Some(state) = sink.state(key) else {
+                // The group ends all calls with an error, so the waiting ones need not wait.
+                let pool = self.pools.of(stream.leader, now);
+                stream.end(&mut Surroundings::new(key, pool, sink, &self.rules, now));
+                self.streams.remove(&key);
+                return false;
+            };
+            stream.follow(state, &mut self.pools, now);
+            let pool = self.pools.of(stream.leader, now);
+            let around = &mut Surroundings::new(key, pool, sink, &self.rules, now);
+            stream.tick(state, around);
+            let busy = stream.leader.filter(|_| stream.is_held_back(around));
+            let busy = busy.filter(|host| !needs.busy_hosts.contains(host));
+            needs.busy_hosts.extend(busy);
+        }
+        stream.ask_for_reports(&self.rules, now, |leader, request| {
+            needs.requests.push((key, leader, request));
+        });
+        // `review` has to see the calls that were shed.
+        stream.is_active = !stream.is_idle() || stream.has_shed_calls();
+        stream.is_active
     }
 
     /// Returns the groups whose oldest waiting call is late, or that have shed calls since the last

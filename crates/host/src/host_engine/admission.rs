@@ -251,9 +251,9 @@ impl Engine {
                 self.admit(key, call);
             }
         }
-        let now = self.groups.instant;
+        let (now, most) = (self.groups.instant, self.settings.limits.ticked_streams);
         let (control, mut sink) = self.admission_with_sink();
-        let needs = control.tick(&mut sink, now);
+        let needs = control.tick(most, &mut sink, now);
         for (key, leader, request) in needs.requests {
             self.ask_for_report(key.group(), leader, request);
         }

@@ -136,7 +136,8 @@ impl<K, V> SortedMap<K, V> {
     #[inline(never)]
     fn insert_at(&mut self, mut at: KeyPosition, pair: (K, V)) -> &mut V {
         if self.chunks.is_empty() {
-            self.chunks = vec![Vec::new()];
+            // Each group has some maps with one element, for which a vector would allocate four.
+            self.chunks = vec![Vec::with_capacity(1)];
         } else if self.chunks[at.chunk].len() == CHUNK {
             // Most keys rise, so they leave full chunks behind.
             let is_last = at.offset == CHUNK && at.chunk + 1 == self.chunks.len();

@@ -85,7 +85,8 @@ pub(super) struct Flow<C> {
     is_unordered: bool,
     /// Whether the flow waits for a turn in its pool.
     pub(super) is_queued: bool,
-    costs: Option<ReportedCosts>,
+    /// A report is large, and most flows never get one.
+    costs: Option<Box<ReportedCosts>>,
     asking: Asking,
     pub(super) recent: RecentCalls,
     /// The last target, which limits the pauses.
@@ -143,8 +144,8 @@ impl<C: Admissible> Flow<C> {
         rivals.is_some_and(|it| it.exist || it.has_starving()) && !self.is_starting(now)
     }
 
-    pub(super) const fn take_report(&mut self, costs: ReportedCosts) {
-        self.costs = Some(costs);
+    pub(super) fn take_report(&mut self, costs: ReportedCosts) {
+        self.costs = Some(Box::new(costs));
     }
 
     /// Returns whether the window takes a call with these bytes now.
@@ -200,7 +201,7 @@ impl<C: Admissible> Flow<C> {
             reply_bytes: self.reply_bytes,
             timeout: call.timeout,
         };
-        CallTimes::new(shape, self.costs.as_ref(), rules)
+        CallTimes::new(shape, self.costs.as_deref(), rules)
     }
 
     /// Returns whether a result was quick, and the window was at most half full.

@@ -189,7 +189,7 @@ impl Host {
     /// Returns the groups that ask for reports.
     fn pass(&mut self, millis: u64) -> BTreeSet<u8> {
         self.now += Duration::from_millis(millis);
-        let needs = self.admission.tick(&mut self.groups, self.now);
+        let needs = (self.admission).tick(usize::MAX, &mut self.groups, self.now);
         self.admission.check_invariants();
         needs.requests.iter().map(|&(key, ..)| key).collect()
     }
@@ -224,6 +224,28 @@ impl Host {
     fn sent(&self, key: u8) -> u64 {
         self.groups.all[usize::from(key)].1
     }
+}
+
+#[test]
+fn a_tick_visits_a_limited_number_of_streams_in_turn() {
+    let mut host = Host::full();
+    for key in 5..=7 {
+        let timeout_millis = key.into();
+        host.call(
+            key,
+            Command {
+                timeout_millis,
+                ..LARGE
+            },
+        );
+    }
+    host.now += Duration::from_millis(50);
+    let shed_after_each_tick = [(); 4].map(|()| {
+        host.admission.tick(2, &mut host.groups, host.now);
+        host.admission.check_invariants();
+        Vec::from_iter(host.groups.refused.iter().map(|it| it.0))
+    });
+    assert_eq!(shed_after_each_tick, [&[][..], &[], &[5, 6], &[5, 6, 7]]);
 }
 
 #[test]
