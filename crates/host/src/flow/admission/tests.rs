@@ -563,7 +563,7 @@ fn a_flow_without_a_report_lets_no_other_one_back_off() {
     let mut host = Host::new();
     let is_starving_after_a_miss = |host: &mut Host| {
         host.complete(call, 600);
-        let needs = host.admission.tick(&mut host.groups, host.now);
+        let needs = host.admission.tick(usize::MAX, &mut host.groups, host.now);
         needs.requests[0].2.is_starving
     };
     assert!(!is_starving_after_a_miss(&mut host));
