@@ -101,7 +101,7 @@ fn an_empty_command_is_refused() {
 
 #[test]
 fn drive_is_refused_during_a_write() {
-    assert_always_refused(&[Mistake::DriveDuringWrite], changing());
+    assert_always_refused(&[Mistake::DriveDuringWrite], changing().asynchronous());
 }
 
 #[test]
