@@ -154,7 +154,7 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
 
     /// Visits at most `most` streams, beginning with those that have waited longest for a visit.
     /// Without this limit, the calls of 100,000 groups would fill each tick, and leave no time to
-    /// complete them. A result lets the next call follow without any visit.
+    /// complete them. A result lets the next call follow without a visit, unless its flow is paced.
     pub(crate) fn tick(
         &mut self,
         most: usize,
