@@ -26,8 +26,6 @@ pub struct Limits {
     /// Regular work for all groups becomes rarer with each of these numbers of groups, so that its
     /// cost stays the same.
     pub groups_for_period: usize,
-    /// The number of streams of calls that one tick of admission control visits.
-    pub ticked_streams: usize,
     /// The number of groups without any state that are opened at the same time.
     pub openings: usize,
     /// The number of groups that a position lists. A longer list has its own file.
@@ -77,7 +75,6 @@ impl Default for Limits {
         Self {
             turns: 256,
             groups_for_period: 2000,
-            ticked_streams: 4000,
             openings: 256,
             listed_groups: 32,
             allocation_bytes: 256 << 10,

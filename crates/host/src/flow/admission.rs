@@ -13,6 +13,9 @@
 //! has the higher one, so it closes only if its flows are too many or too short-lived to adapt.
 //! They then take turns. A `stream` matches the results of a group to the calls in flight.
 //!
+//! A stream that only waits for a turn is `parked`. Each tick visits only a limited number of
+//! these, because the calls of 100,000 groups would otherwise leave no time to complete any.
+//!
 //! **Invariant:** the calls of a flow are sent in the order of their arrival, and so are
 //! transactions with a common key. A call that is shed was never sent. Each call in flight counts
 //! in its flow until it has a result or has expired.
@@ -21,12 +24,13 @@ mod call;
 mod costs;
 mod flow;
 mod key_order;
+mod parked;
 mod pool;
 mod recent;
 mod stream;
 mod target;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 pub(crate) use self::call::{Admissible, CallSink, Deadline, GroupState, OnOverload, Resolved};
@@ -59,8 +63,8 @@ pub(crate) struct AdmissionNeeds<K> {
 pub(crate) struct AdmissionControl<K, C> {
     rules: TargetRules,
     streams: BTreeMap<K, Box<Stream<C>>>,
-    /// The streams that get ticks, because they may have calls, in the order of their next visits.
-    active: VecDeque<K>,
+    /// The streams that get each tick, because they may have calls and are not parked.
+    active: Vec<K>,
     pools: Pools<K>,
 }
 
@@ -70,7 +74,7 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         Self {
             rules: TargetRules::new(unit_bytes, election_timeout),
             streams: BTreeMap::new(),
-            active: VecDeque::new(),
+            active: Vec::new(),
             pools: Pools::new(unit_bytes),
         }
     }
@@ -86,10 +90,8 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
             };
             stream.follow(state, &mut self.pools, now);
         }
-        if !std::mem::replace(&mut stream.is_active, true) {
-            self.active.push_back(key);
-        }
         let pool = self.pools.of(stream.leader, now);
+        stream.activate(key, pool, &mut self.active);
         stream.add(
             call,
             &mut Surroundings::new(key, pool, sink, &self.rules, now),
@@ -139,6 +141,7 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         while let Some((key, flow)) = pool.next_turn() {
             let stream = self.streams.get_mut(&key);
             if let Some(stream) = stream.filter(|it| it.leader == leader) {
+                stream.activate(key, pool, &mut self.active);
                 stream.take_turn(
                     flow,
                     &mut Surroundings::new(key, pool, sink, &self.rules, now),
@@ -152,12 +155,10 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         self.rules.default_latency = latency;
     }
 
-    /// Visits at most `most` streams, beginning with those that have waited longest for a visit.
-    /// Without this limit, the calls of 100,000 groups would fill each tick, and leave no time to
-    /// complete them. A result lets the next call follow without a visit, unless its flow is paced.
+    /// Visits each active stream, and about `most_parked` of the parked ones.
     pub(crate) fn tick(
         &mut self,
-        most: usize,
+        most_parked: usize,
         sink: &mut impl CallSink<K, C>,
         now: Instant,
     ) -> AdmissionNeeds<K> {
@@ -165,11 +166,14 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
             busy_hosts: Vec::new(),
             requests: Vec::new(),
         };
-        for _ in 0..most.min(self.active.len()) {
-            let next = self.active.pop_front();
-            let kept = next.filter(|&key| self.visit(key, &mut needs, sink, now));
-            self.active.extend(kept);
+        for key in self.pools.take_due(most_parked) {
+            if let Some(stream) = self.streams.get_mut(&key) {
+                stream.activate(key, self.pools.of(stream.leader, now), &mut self.active);
+            }
         }
+        let mut active = std::mem::take(&mut self.active);
+        active.retain(|&key| self.visit(key, &mut needs, sink, now));
+        self.active = active;
         for leader in self.pools.leaders() {
             self.give_turns(leader, sink, now);
         }
@@ -177,7 +181,7 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
     }
 
     /// Follows the leader of a stream, frees the shares of calls that will get no result, sheds
-    /// late calls, and sends waiting ones. Returns whether the stream needs a further visit.
+    /// late calls, and sends waiting ones. Returns whether the stream stays active.
     fn visit(
         &mut self,
         key: K,
@@ -207,8 +211,13 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         stream.ask_for_reports(&self.rules, now, |leader, request| {
             needs.requests.push((key, leader, request));
         });
-        // `review` has to see the calls that were shed.
-        stream.is_active = !stream.is_idle() || stream.has_shed_calls();
+        if stream.only_waits_for_turn() {
+            self.pools.of(stream.leader, now).parked.insert(key);
+            stream.is_active = false;
+        } else {
+            // `review` has to see the calls that were shed.
+            stream.is_active = !stream.is_idle() || stream.has_shed_calls();
+        }
         stream.is_active
     }
 
@@ -216,7 +225,7 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
     /// review.
     pub(crate) fn review(&mut self, now: Instant) -> Vec<Delay<K>> {
         let mut delays = Vec::new();
-        for &key in &self.active {
+        for &key in self.active.iter().chain(self.pools.parked()) {
             if let Some(stream) = self.streams.get_mut(&key) {
                 delays.extend(stream.take_delay(key, &self.rules, now));
                 stream.look_for_abandoned_calls();
@@ -238,7 +247,8 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
 
     /// Returns the numbers of the writes and of the reads that wait.
     pub(crate) fn waiting_calls(&self) -> (usize, usize) {
-        let streams = self.active.iter().filter_map(|key| self.streams.get(key));
+        let keys = self.active.iter().chain(self.pools.parked());
+        let streams = keys.filter_map(|key| self.streams.get(key));
         let count = |reads| streams.clone().map(|it| it.waiting_calls(reads)).sum();
         (count(false), count(true))
     }
@@ -247,8 +257,9 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
     /// ticks.
     pub(crate) fn check_invariants(&self) {
         let mut pooled = BTreeMap::<Option<HostId>, u64>::new();
-        for stream in self.streams.values() {
-            *pooled.entry(stream.leader).or_default() += stream.check_invariants();
+        for (&key, stream) in &self.streams {
+            let is_parked = self.pools.is_parked(key, stream.leader);
+            *pooled.entry(stream.leader).or_default() += stream.check_invariants(is_parked);
         }
         self.pools.check_invariants(&pooled);
     }

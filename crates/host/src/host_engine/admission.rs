@@ -251,7 +251,7 @@ impl Engine {
                 self.admit(key, call);
             }
         }
-        let (now, most) = (self.groups.instant, self.settings.limits.ticked_streams);
+        let (now, most) = (self.groups.instant, self.settings.limits.groups_for_period);
         let (control, mut sink) = self.admission_with_sink();
         let needs = control.tick(most, &mut sink, now);
         for (key, leader, request) in needs.requests {

@@ -120,7 +120,6 @@ impl ClusterConfig {
         self.limits = Limits {
             turns: 1,
             groups_for_period: 2,
-            ticked_streams: 2,
             openings: 1,
             listed_groups: 0,
             allocation_bytes: 512,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::flow::{IDLE_TIMEOUTS, SentCall};
+use super::parked::Parked;
 use super::recent::RecentCalls;
 use super::target::{CallTimes, TargetRules};
 use crate::flow::fair_queue::FairQueue;
@@ -26,6 +27,7 @@ pub(super) struct Pool<K> {
     /// The time at which the newest call with a result was sent.
     pub(super) answered: Option<Instant>,
     pub(super) turns: FairQueue<(K, FlowId)>,
+    pub(super) parked: Parked<K>,
 }
 
 impl<K: Copy + Ord> Pool<K> {
@@ -120,6 +122,7 @@ impl<K: Copy + Ord> Pools<K> {
             progressed: now,
             answered: None,
             turns: FairQueue::new(),
+            parked: Parked::new(),
         })
     }
 
@@ -127,6 +130,25 @@ impl<K: Copy + Ord> Pools<K> {
     pub(super) fn leaders(&self) -> Vec<Option<HostId>> {
         let wanted = self.all.iter().filter(|(_, pool)| !pool.turns.is_empty());
         wanted.map(|(&leader, _)| leader).collect()
+    }
+
+    /// Returns the parked streams of all pools.
+    pub(super) fn parked(&self) -> impl Iterator<Item = &K> + Clone {
+        self.all.values().flat_map(|pool| pool.parked.keys())
+    }
+
+    /// Returns about `most` parked streams. Each pool has an equal part, so that each tick shows
+    /// for each leader whether it holds calls back.
+    pub(super) fn take_due(&mut self, most: usize) -> Vec<K> {
+        let all = self.all.values_mut().map(|pool| &mut pool.parked);
+        let all = Vec::from_iter(all.filter(|it| !it.keys().is_empty()));
+        let part = most.div_ceil(all.len().max(1));
+        all.into_iter().flat_map(|it| it.take_due(part)).collect()
+    }
+
+    /// Returns whether a stream is parked in the pool of this leader.
+    pub(super) fn is_parked(&self, key: K, leader: Option<HostId>) -> bool {
+        (self.all.get(&leader)).is_some_and(|pool| pool.parked.keys().contains(&key))
     }
 
     pub(super) fn forget_idle(&mut self, rules: &TargetRules, now: Instant) {

@@ -129,7 +129,7 @@ struct StreamState {
 
 pub(super) struct Stream<C> {
     pub(super) leader: Option<HostId>,
-    /// Whether the stream gets ticks.
+    /// Whether the stream gets each tick. Otherwise it is idle, or parked in its pool.
     pub(super) is_active: bool,
     flows: SortedMap<FlowId, Flow<C>>,
     state: StreamState,
@@ -300,6 +300,27 @@ impl<C: Admissible> Stream<C> {
 
     pub(super) fn is_idle(&self) -> bool {
         self.state.in_flight.calls.is_empty() && self.flows.values().all(Flow::is_idle)
+    }
+
+    /// Returns whether the stream has calls, and can send none before its turn in the pool.
+    pub(super) fn only_waits_for_turn(&self) -> bool {
+        !self.is_idle()
+            && self.state.in_flight.calls.is_empty()
+            && self.state.blocked.is_empty()
+            && self.flows.values().all(|it| it.is_idle() || it.is_queued)
+    }
+
+    /// Lets the stream get each tick, by adding it to the list of the `active` ones.
+    pub(super) fn activate<K: Copy + Ord>(
+        &mut self,
+        key: K,
+        pool: &mut Pool<K>,
+        active: &mut Vec<K>,
+    ) {
+        if !std::mem::replace(&mut self.is_active, true) {
+            pool.parked.remove(key);
+            active.push(key);
+        }
     }
 
     /// Returns the flow for a new call. A transaction joins that of the first of its keys that has
@@ -631,8 +652,9 @@ impl<C: Admissible> Stream<C> {
         flows.map(|(_, flow)| flow.waiting().len()).sum()
     }
 
-    /// Asserts that the flows count exactly the calls in flight. Returns the bytes in the pool.
-    pub(super) fn check_invariants(&self) -> u64 {
+    /// Asserts that the flows count exactly the calls in flight, and that each call gets ticks.
+    /// Returns the bytes in the pool.
+    pub(super) fn check_invariants(&self, is_parked: bool) -> u64 {
         let in_flight = &self.state.in_flight;
         let calls = in_flight.calls.iter().filter_map(|(_, call)| *call);
         let bytes: u64 = calls.clone().map(|call| call.bytes).sum();
@@ -645,7 +667,14 @@ impl<C: Admissible> Stream<C> {
         );
         let keys = &self.state.key_order;
         assert!(keys.is_empty() || !self.is_idle(), "a key waits forever");
-        assert!(self.is_active || self.is_idle(), "a call gets no ticks");
+        assert!(
+            self.is_active || self.is_idle() || is_parked,
+            "a call gets no ticks"
+        );
+        assert!(
+            !is_parked || !self.is_active && self.only_waits_for_turn(),
+            "a parked stream has work"
+        );
         in_flight.pooled
     }
 }

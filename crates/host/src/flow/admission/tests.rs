@@ -194,6 +194,14 @@ impl Host {
         needs.requests.iter().map(|&(key, ..)| key).collect()
     }
 
+    /// Runs a tick that visits this number of parked streams. Returns the busy hosts.
+    fn pass_with_limit(&mut self, most_parked: usize) -> Vec<HostId> {
+        self.now += Duration::from_millis(50);
+        let needs = self.admission.tick(most_parked, &mut self.groups, self.now);
+        self.admission.check_invariants();
+        needs.busy_hosts
+    }
+
     /// Makes a call to the group 1 that takes this time. Returns the time until it was sent.
     fn complete(&mut self, call: Command, millis: u64) -> Duration {
         let (number, start) = (self.sent(1), self.now);
@@ -227,7 +235,7 @@ impl Host {
 }
 
 #[test]
-fn a_tick_visits_a_limited_number_of_streams_in_turn() {
+fn a_tick_visits_a_limited_number_of_parked_streams_in_turn() {
     let mut host = Host::full();
     for key in 5..=7 {
         let timeout_millis = key.into();
@@ -239,13 +247,37 @@ fn a_tick_visits_a_limited_number_of_streams_in_turn() {
             },
         );
     }
-    host.now += Duration::from_millis(50);
-    let shed_after_each_tick = [(); 4].map(|()| {
-        host.admission.tick(2, &mut host.groups, host.now);
-        host.admission.check_invariants();
+    host.pass(0);
+    assert_eq!(host.admission.waiting_calls(), (3, 0));
+    let shed_after_each_tick = [(); 2].map(|()| {
+        host.pass_with_limit(2);
         Vec::from_iter(host.groups.refused.iter().map(|it| it.0))
     });
-    assert_eq!(shed_after_each_tick, [&[][..], &[], &[5, 6], &[5, 6, 7]]);
+    assert_eq!(shed_after_each_tick, [&[5, 6][..], &[5, 6, 7]]);
+}
+
+#[test]
+fn parked_streams_hide_no_other_busy_leader() {
+    let mut host = Host::full();
+    (5..=6).for_each(|key| host.call(key, LARGE));
+    host.state(7).leader = Some(HostId(2));
+    (0..2).for_each(|_| host.call(7, LARGE));
+    for _ in 0..4 {
+        let mut busy = host.pass_with_limit(1);
+        busy.sort();
+        assert_eq!(busy, [HostId(1), HostId(2)]);
+    }
+}
+
+#[test]
+fn a_parked_stream_takes_its_turn_without_a_tick() {
+    let mut host = Host::full();
+    host.call(5, LARGE);
+    host.pass(0);
+    assert_eq!(host.sent(5), 0);
+    host.finish(1, 0);
+    host.admission.check_invariants();
+    assert_eq!(host.sent(5), 1);
 }
 
 #[test]
