@@ -113,6 +113,7 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
         };
         let leader = stream.leader;
         let pool = self.pools.of(leader, now);
+        stream.activate(key, pool, &mut self.active);
         stream.finish(
             calls,
             &mut Surroundings::new(key, pool, sink, &self.rules, now),
@@ -137,16 +138,22 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
 
     /// Lets the flows that wait for a pool send, while its window has room.
     fn give_turns(&mut self, leader: Option<HostId>, sink: &mut impl CallSink<K, C>, now: Instant) {
-        let pool = self.pools.of(leader, now);
-        while let Some((key, flow)) = pool.next_turn() {
-            let stream = self.streams.get_mut(&key);
-            if let Some(stream) = stream.filter(|it| it.leader == leader) {
-                stream.activate(key, pool, &mut self.active);
-                stream.take_turn(
-                    flow,
-                    &mut Surroundings::new(key, pool, sink, &self.rules, now),
-                );
+        while let Some((key, flow)) = self.pools.of(leader, now).next_turn() {
+            let Some(stream) = self.streams.get_mut(&key).filter(|it| it.leader == leader) else {
+                continue;
+            };
+            if !stream.is_active {
+                stream.activate(key, self.pools.of(leader, now), &mut self.active);
+                // With a new leader, it has to wait for the window of that one.
+                if let Some(state) = sink.state(key) {
+                    stream.follow(state, &mut self.pools, now);
+                }
             }
+            let pool = self.pools.of(stream.leader, now);
+            stream.take_turn(
+                flow,
+                &mut Surroundings::new(key, pool, sink, &self.rules, now),
+            );
         }
     }
 
@@ -249,18 +256,29 @@ impl<K: Copy + Ord, C: Admissible> AdmissionControl<K, C> {
     pub(crate) fn waiting_calls(&self) -> (usize, usize) {
         let keys = self.active.iter().chain(self.pools.parked());
         let streams = keys.filter_map(|key| self.streams.get(key));
-        let count = |reads| streams.clone().map(|it| it.waiting_calls(reads)).sum();
-        (count(false), count(true))
+        streams.fold((0, 0), |(writes, reads), it| {
+            (
+                writes + it.waiting_calls(false),
+                reads + it.waiting_calls(true),
+            )
+        })
     }
 
     /// Asserts that each window counts exactly the bytes of its calls, and that each call gets
     /// ticks.
     pub(crate) fn check_invariants(&self) {
         let mut pooled = BTreeMap::<Option<HostId>, u64>::new();
+        let mut parked = 0;
         for (&key, stream) in &self.streams {
             let is_parked = self.pools.is_parked(key, stream.leader);
+            parked += usize::from(is_parked);
             *pooled.entry(stream.leader).or_default() += stream.check_invariants(is_parked);
         }
+        assert_eq!(
+            self.pools.parked().count(),
+            parked,
+            "a stream is parked in another pool"
+        );
         self.pools.check_invariants(&pooled);
     }
 }

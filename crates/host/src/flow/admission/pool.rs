@@ -1,5 +1,6 @@
 //! The window that all flows to one leading host share, and their turns in it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -133,17 +134,23 @@ impl<K: Copy + Ord> Pools<K> {
     }
 
     /// Returns the parked streams of all pools.
-    pub(super) fn parked(&self) -> impl Iterator<Item = &K> + Clone {
+    pub(super) fn parked(&self) -> impl Iterator<Item = &K> {
         self.all.values().flat_map(|pool| pool.parked.keys())
     }
 
-    /// Returns about `most` parked streams. Each pool has an equal part, so that each tick shows
-    /// for each leader whether it holds calls back.
+    /// Returns about `most` parked streams. The pools share this number equally, and each gets at
+    /// least one, so that each tick shows for each leader whether it holds calls back.
     pub(super) fn take_due(&mut self, most: usize) -> Vec<K> {
         let all = self.all.values_mut().map(|pool| &mut pool.parked);
-        let all = Vec::from_iter(all.filter(|it| !it.keys().is_empty()));
-        let part = most.div_ceil(all.len().max(1));
-        all.into_iter().flat_map(|it| it.take_due(part)).collect()
+        let mut all = Vec::from_iter(all.filter(|it| !it.keys().is_empty()));
+        // The small pools go first, and leave the rest of their parts to the others.
+        all.sort_by_key(|it| Reverse(it.keys().len()));
+        let mut due = Vec::new();
+        while let Some(parked) = all.pop() {
+            let part = most.saturating_sub(due.len()) / (all.len() + 1);
+            due.extend(parked.take_due(part.max(1)));
+        }
+        due
     }
 
     /// Returns whether a stream is parked in the pool of this leader.
@@ -160,8 +167,13 @@ impl<K: Copy + Ord> Pools<K> {
         });
     }
 
-    /// Asserts that each pool counts exactly these bytes.
+    /// Asserts that each pool counts exactly these bytes, and has turns for its parked streams.
     pub(super) fn check_invariants(&self, pooled: &BTreeMap<Option<HostId>, u64>) {
+        let has_turns = |it: &Pool<K>| it.parked.keys().len() <= it.turns.len();
+        assert!(
+            self.all.values().all(has_turns),
+            "a parked stream gets no turn"
+        );
         for leader in pooled.keys().chain(self.all.keys()) {
             assert_eq!(
                 self.all.get(leader).map_or(0, |pool| pool.in_flight),

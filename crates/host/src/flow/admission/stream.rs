@@ -302,12 +302,13 @@ impl<C: Admissible> Stream<C> {
         self.state.in_flight.calls.is_empty() && self.flows.values().all(Flow::is_idle)
     }
 
-    /// Returns whether the stream has calls, and can send none before its turn in the pool.
+    /// Returns whether the stream has calls, and each waits for a turn in the pool, or for an
+    /// earlier call that does.
     pub(super) fn only_waits_for_turn(&self) -> bool {
-        !self.is_idle()
-            && self.state.in_flight.calls.is_empty()
-            && self.state.blocked.is_empty()
-            && self.flows.values().all(|it| it.is_idle() || it.is_queued)
+        let is_blocked =
+            |it: &WaitingCall<C>| self.state.key_order.has_earlier(&it.call.keys(), it.place);
+        let waits = |it: &Flow<C>| it.is_queued || it.waiting().front().is_none_or(is_blocked);
+        !self.is_idle() && self.state.in_flight.calls.is_empty() && self.flows.values().all(waits)
     }
 
     /// Lets the stream get each tick, by adding it to the list of the `active` ones.

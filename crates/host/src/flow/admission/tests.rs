@@ -258,15 +258,54 @@ fn a_tick_visits_a_limited_number_of_parked_streams_in_turn() {
 
 #[test]
 fn parked_streams_hide_no_other_busy_leader() {
-    let mut host = Host::full();
-    (5..=6).for_each(|key| host.call(key, LARGE));
-    host.state(7).leader = Some(HostId(2));
-    (0..2).for_each(|_| host.call(7, LARGE));
+    let mut host = Host::new();
+    (5..=7).for_each(|key| host.state(key).leader = Some(HostId(2)));
+    // One call fills a pool.
+    let size_bytes = 8 * UNIT;
+    (1..=6).for_each(|key| {
+        host.call(
+            key,
+            Command {
+                size_bytes,
+                ..LARGE
+            },
+        )
+    });
+    host.pass(0);
+    assert_eq!(host.admission.pools.parked().count(), 4);
     for _ in 0..4 {
         let mut busy = host.pass_with_limit(1);
         busy.sort();
         assert_eq!(busy, [HostId(1), HostId(2)]);
     }
+    assert_eq!(host.admission.pools.take_due(4).len(), 4);
+}
+
+#[test]
+fn parked_streams_respect_the_window_of_their_new_leader() {
+    let mut host = Host::full();
+    (5..=7).for_each(|key| host.call(key, LARGE));
+    host.pass(0);
+    (1..=7).for_each(|key| host.state(key).leader = Some(HostId(2)));
+    for _ in 0..2 {
+        host.pass_with_limit(1);
+        assert_eq!(host.admission.waiting_calls(), (3, 0));
+    }
+    (1..=3).for_each(|key| host.finish(key, 0));
+    host.finish(4, 0);
+    assert_eq!(host.admission.waiting_calls(), (0, 0));
+}
+
+#[test]
+fn a_transaction_behind_a_waiting_one_is_parked_with_it() {
+    let mut host = Host::full();
+    let (kind, key) = (CallKind::Transaction, Some(9));
+    (0..2).for_each(|_| host.call(5, Command { kind, key, ..LARGE }));
+    host.pass(0);
+    assert!(host.admission.pools.is_parked(5, LEADER));
+    (1..=4).for_each(|key| host.finish(key, 0));
+    host.pass(50);
+    assert_eq!(host.sent(5), 2);
 }
 
 #[test]
