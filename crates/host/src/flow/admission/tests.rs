@@ -287,12 +287,12 @@ fn parked_streams_respect_the_window_of_their_new_leader() {
     (5..=7).for_each(|key| host.call(key, LARGE));
     host.pass(0);
     (1..=7).for_each(|key| host.state(key).leader = Some(HostId(2)));
+    // A new pool does not know the size of its calls, so it takes one beyond its window.
     for _ in 0..2 {
         host.pass_with_limit(1);
-        assert_eq!(host.admission.waiting_calls(), (3, 0));
+        assert_eq!([5, 6, 7].map(|key| host.sent(key)), [1, 0, 0]);
     }
-    (1..=3).for_each(|key| host.finish(key, 0));
-    host.finish(4, 0);
+    (1..=4).for_each(|key| host.finish(key, 0));
     assert_eq!(host.admission.waiting_calls(), (0, 0));
 }
 
