@@ -186,20 +186,18 @@ impl Host {
         (self.admission).finished(key, &[resolved], &mut self.groups, self.now);
     }
 
-    /// Returns the groups that ask for reports.
-    fn pass(&mut self, millis: u64) -> BTreeSet<u8> {
+    /// Runs a tick after this time, which visits this number of parked streams.
+    fn tick(&mut self, millis: u64, most_parked: usize) -> AdmissionNeeds<u8> {
         self.now += Duration::from_millis(millis);
-        let needs = (self.admission).tick(usize::MAX, &mut self.groups, self.now);
-        self.admission.check_invariants();
-        needs.requests.iter().map(|&(key, ..)| key).collect()
-    }
-
-    /// Runs a tick that visits this number of parked streams. Returns the busy hosts.
-    fn pass_with_limit(&mut self, most_parked: usize) -> Vec<HostId> {
-        self.now += Duration::from_millis(50);
         let needs = self.admission.tick(most_parked, &mut self.groups, self.now);
         self.admission.check_invariants();
-        needs.busy_hosts
+        needs
+    }
+
+    /// Returns the groups that ask for reports.
+    fn pass(&mut self, millis: u64) -> BTreeSet<u8> {
+        let requests = self.tick(millis, usize::MAX).requests;
+        requests.iter().map(|&(key, ..)| key).collect()
     }
 
     /// Makes a call to the group 1 that takes this time. Returns the time until it was sent.
@@ -250,7 +248,7 @@ fn a_tick_visits_a_limited_number_of_parked_streams_in_turn() {
     host.pass(0);
     assert_eq!(host.admission.waiting_calls(), (3, 0));
     let shed_after_each_tick = [(); 2].map(|()| {
-        host.pass_with_limit(2);
+        host.tick(50, 2);
         Vec::from_iter(host.groups.refused.iter().map(|it| it.0))
     });
     assert_eq!(shed_after_each_tick, [&[5, 6][..], &[5, 6, 7]]);
@@ -274,7 +272,7 @@ fn parked_streams_hide_no_other_busy_leader() {
     host.pass(0);
     assert_eq!(host.admission.pools.parked().count(), 4);
     for _ in 0..4 {
-        let mut busy = host.pass_with_limit(1);
+        let mut busy = host.tick(50, 1).busy_hosts;
         busy.sort();
         assert_eq!(busy, [HostId(1), HostId(2)]);
     }
@@ -289,7 +287,7 @@ fn parked_streams_respect_the_window_of_their_new_leader() {
     (1..=7).for_each(|key| host.state(key).leader = Some(HostId(2)));
     // A new pool does not know the size of its calls, so it takes one beyond its window.
     for _ in 0..2 {
-        host.pass_with_limit(1);
+        host.tick(50, 1);
         assert_eq!([5, 6, 7].map(|key| host.sent(key)), [1, 0, 0]);
     }
     (1..=4).for_each(|key| host.finish(key, 0));
